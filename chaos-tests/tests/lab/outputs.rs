@@ -1,5 +1,7 @@
 //! Integrations: feeds, TAXII and sinks against real third-party software, and the Python and Rust clients.
 
+mod failover;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};

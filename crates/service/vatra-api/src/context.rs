@@ -29,6 +29,7 @@ use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
 use crate::middleware::oidc::Provider;
 use crate::middleware::pool::{Pool, Reservation};
+use crate::taxii::Pollers;
 
 /// API configuration.
 ///
@@ -190,6 +191,7 @@ impl Api {
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
                 feeds: FeedCache::default(),
+                taxii_pollers: Pollers::default(),
 
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
@@ -252,6 +254,7 @@ pub(crate) struct ApiState {
 
     pub(crate) origins: AllowedOrigins,
     pub(crate) feeds: FeedCache,
+    pub(crate) taxii_pollers: Pollers,
 }
 
 impl ApiState {

@@ -189,11 +189,7 @@ impl FeedRequest {
             selection = Selection::default();
         }
 
-        let mut publisher = archive.publisher();
-        if is_exercise {
-            publisher.sender.insert_str(0, "exercise.");
-        }
-
+        let publisher = archive.publisher();
         let origin = match file {
             FeedFile::CapFeed(_) | FeedFile::CsafMetadata => origin_of(&call.request)?,
             _ => String::new(),

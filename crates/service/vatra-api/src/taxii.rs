@@ -1,5 +1,6 @@
 //! TAXII 2.1 server (OASIS Standard): discovery, API roots, read-only collections and a write-only inbox.
 
+mod failover;
 mod objects;
 mod page;
 mod query;
@@ -14,6 +15,7 @@ use vatra_node::read::Realm;
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
 
+pub(crate) use self::failover::Pollers;
 use self::objects::CollectionKind;
 use self::page::Resource;
 use self::query::Query;
@@ -283,7 +285,7 @@ async fn serve_collection(
                 archive = archive.limited_to(selection.strictest_label());
             }
 
-            let query = Query::parse(
+            let mut query = Query::parse(
                 parameters,
                 id,
                 call.node().store_id(),
@@ -291,11 +293,27 @@ async fn serve_collection(
                 selection,
             )?;
 
+            let pollers = &call.api.shared.taxii_pollers;
+            let poll = query
+                .poll_key(call.caller.name(), resource)
+                .filter(|_| archive.has_siblings());
+            if let Some(key) = poll {
+                query.added_after =
+                    pollers.resume(key, query.added_after, archive.served_before_start());
+            }
+
             let _guard = archive.begin_request();
-            blocking(move || {
+            let response = blocking(move || {
                 slot.while_held(objects::read_page(archive, &contents, query, resource))
             })
-            .await
+            .await?;
+
+            if let Some(key) = poll
+                && let Some(last) = page::last_date(&response)
+            {
+                pollers.record_served(key, last);
+            }
+            Ok(response)
         }
         (Method::POST, None) => submit(call).await,
         _ => Err(Problem::forbidden(

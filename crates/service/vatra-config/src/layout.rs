@@ -55,6 +55,8 @@ node_files! {
     AUDIT_CURSORS_DIR = "audit-cursors", IfNeverRun;
     /// The latest version timestamp that TAXII or a feed has served.
     SERVED_FILE = "served", IfNeverRun;
+    /// The CAP sender of the alerts that the node has served under its own name.
+    CAP_SENDER_FILE = "cap-sender.json", IfNeverRun;
     /// Secrets derived from the node's earlier keys. Each line has a public key and its local secret, in hexadecimal.
     RETIRED_KEYS_FILE = "retired-keys", IfNeverRun;
     /// Submissions that await review.

@@ -31,9 +31,10 @@ use vatra_schema::view::AlertView;
 /// Identity of the node that serves exported documents.
 #[derive(Clone, Debug, Default)]
 pub struct Publisher {
-    /// Name of the node's store, consisting of letters, digits, dots and hyphens. Revision numbers are scoped to this
-    /// name.
+    /// Name of the node's site, as the sender of CAP messages. It has no space, comma or character that XML reserves.
     pub sender: String,
+    /// The sender of the alerts that this node has served under its own name, if there are any.
+    pub node_sender: Option<cap::NodeSender>,
     /// Display names of the federation's members.
     pub members: BTreeMap<MemberCode, String>,
     /// [ID](crate::origin::federation_id) of the federation.
@@ -73,6 +74,10 @@ pub struct History {
     pub is_expired: bool,
     /// Whether the record has an audience. The stub of a record does not name it.
     pub is_sealed: bool,
+    /// Whether the view is a placeholder for a record that has been erased or retracted.
+    pub is_gone: bool,
+    /// The steps that have led to the current CAP message, oldest first. Only an export for CAP has them.
+    pub steps: Vec<cap::Step>,
     /// The time of the export.
     pub now: WallMs,
 }

@@ -9,6 +9,7 @@ use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_config::{NodeConfig, is_sibling};
 use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
+use vatra_formats::export::cap::NodeSender;
 use vatra_projection::origins::Origins;
 use vatra_projection::suppression::Suppressions;
 use vatra_protocol::{MemberCode, NodeKey, Position};
@@ -28,6 +29,7 @@ use vatra_site::{Command, NoMajority, Outcome, Site};
 use vatra_store::Health;
 use vatra_stream::StoreId;
 
+use crate::cap_sender;
 use crate::health::NodeHealth;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
@@ -43,6 +45,7 @@ pub(crate) struct Context {
     pub(crate) member: MemberCode,
     pub(crate) key: NodeKey,
     pub(crate) store_id: StoreId,
+    pub(crate) cap_node_sender: Option<NodeSender>,
     pub(crate) clock: Clock,
     pub(crate) started: Now,
     config: watch::Receiver<Arc<NodeConfig>>,
@@ -65,6 +68,7 @@ impl Context {
             member: initial.member,
             key: initial.certificate.certificate().key,
             store_id: runtime.store_id,
+            cap_node_sender: cap_sender::load(&initial, runtime.store_id),
             clock: runtime.clock,
             started: runtime.clock.now(),
             config,

@@ -45,6 +45,7 @@
 //! ```
 
 // Each module uses only the groups above its own, which `chaos-tests/tests/repository/workspace.rs` checks.
+mod cap_sender;
 mod sink_trust;
 mod unshared_pages;
 

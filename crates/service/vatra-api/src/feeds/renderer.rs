@@ -49,6 +49,12 @@ impl Renderer {
                     FeedFile::CsafIndex | FeedFile::CsafChanges => {
                         self.append_csaf_line(export, &entry, &mut text)?
                     }
+                    FeedFile::CapFeed(_) => export.include_cap_entry(&entry, |record| {
+                        self.append_record(record, &mut text)
+                    })?,
+                    FeedFile::CapMessage(_) => export.include_cap_message(&entry, |record| {
+                        self.append_record(record, &mut text)
+                    })?,
                     _ => export.include(&entry, |record| self.append_record(record, &mut text))?,
                 }
 

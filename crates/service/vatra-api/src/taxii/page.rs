@@ -9,14 +9,16 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use vatra_protocol::RecordId;
+use vatra_schema::view::WallUs;
 
-use super::query::{ObjectPosition, Query, version_of};
+use super::query::{ObjectPosition, Query, timestamp, version_of};
 use super::{STIX, taxii_response};
 
 /// Size at which a page ends, in bytes. The page's last object may take it past this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+const DATE_ADDED_LAST: &str = "x-taxii-date-added-last";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Envelope,
     Manifest,
@@ -175,8 +177,13 @@ impl<'q> Page<'q> {
         let body = format!("{{\"more\":{more},\"{field}\":[{items}]}}");
         let dates = [
             ("x-taxii-date-added-first", first.date.to_string()),
-            ("x-taxii-date-added-last", last.date.to_string()),
+            (DATE_ADDED_LAST, last.date.to_string()),
         ];
         (dates, taxii_response(StatusCode::OK, body)).into_response()
     }
+}
+
+/// Returns the date of the last object in the `response` for a page, if it has any.
+pub(super) fn last_date(response: &Response) -> Option<WallUs> {
+    timestamp(response.headers().get(DATE_ADDED_LAST)?.to_str().ok()?)
 }

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
+use vatra_formats::identity::fingerprint;
 use vatra_node::read::Archive;
 use vatra_protocol::WallMs;
 use vatra_schema::foreign::named_uuid;
 use vatra_schema::view::WallUs;
 use vatra_stream::{Filter, StoreId};
 
+use super::page::Resource;
 use crate::selection::Selection;
 
 /// Sort position of an object.
@@ -48,7 +50,7 @@ pub(super) struct Query {
 }
 
 /// Parses a TAXII timestamp (section 2), truncating it to microseconds.
-fn timestamp(text: &str) -> Option<WallUs> {
+pub(super) fn timestamp(text: &str) -> Option<WallUs> {
     let fraction = text
         .strip_suffix('Z')?
         .split_once('.')
@@ -183,6 +185,18 @@ impl Query {
         {
             *after = ObjectPosition::before(WallUs::new(date, 0));
         }
+    }
+
+    /// Returns a hash that is the same for all polls of one client, or `None` if the request looks up certain objects.
+    pub(super) fn poll_key(&self, token: &str, resource: Resource) -> Option<u64> {
+        if self.ids.is_some() || self.versions.is_some() {
+            return None;
+        }
+
+        let Query { scope, types, .. } = self;
+        Some(fingerprint(&format!(
+            "{token} {scope} {resource:?} {types:?}"
+        )))
     }
 
     /// Returns the position after which the page starts.

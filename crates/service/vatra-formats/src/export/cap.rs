@@ -1,5 +1,7 @@
 //! Export as Common Alerting Protocol 1.2 (OASIS Standard) messages, and the Atom feed (RFC 4287) that lists them.
 
+mod identity;
+
 use std::collections::BTreeSet;
 
 use vatra_protocol::WallMs;
@@ -9,14 +11,14 @@ use vatra_schema::enums::{Action, AlertStatus, Handling, Tlp};
 use vatra_schema::foreign::named_uuid;
 use vatra_schema::view::AlertView;
 
+use self::identity::Identity;
+pub use self::identity::{Cause, NodeSender, Step};
 use super::{
     Publication, Publisher, classification, encode_uri, sector_names, timestamp_prefix, tlp_label,
 };
 use crate::import::cap::{CATEGORIES, CATEGORY_PREFIX};
 
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
-/// Maximum number of earlier messages that an update lists in `<references>`.
-const REFERENCES_MAX: usize = 100;
 
 fn escape_xml(text: &str) -> String {
     // XML 1.0 cannot represent these characters, even as character references.
@@ -60,23 +62,11 @@ fn capitalize(word: Option<&str>) -> [String; 1] {
     [first.to_uppercase() + rest]
 }
 
-/// Returns the message identifier, `<record>.<revision>`.
-fn identifier(publication: Publication<'_>) -> String {
-    format!(
-        "{}.{}",
-        publication.alert.id,
-        publication.history.revisions.len()
-    )
-}
-
 /// Returns the CAP message for the latest revision of an alert.
 pub fn message(publication: Publication<'_>) -> String {
-    let Publication {
-        alert,
-        history,
-        publisher,
-    } = publication;
-    let earlier = earlier_messages(publication);
+    let alert = publication.alert;
+    let identity = Identity::of(publication);
+    let earlier = Vec::from_iter(Identity::earlier(publication).iter().map(reference));
     let kind = match alert.status {
         AlertStatus::Cancelled | AlertStatus::Superseded => "Cancel",
         _ if earlier.is_empty() => "Alert",
@@ -104,9 +94,9 @@ pub fn message(publication: Publication<'_>) -> String {
     let handling = alert.handling.iter().map(|handling| handling.as_str());
 
     let mut parts = vec![
-        elements("identifier", [identifier(publication)]),
-        elements("sender", [&publisher.sender]),
-        elements("sent", [time(history.last_revision())]),
+        elements("identifier", [&identity.identifier]),
+        elements("sender", [identity.sender]),
+        elements("sent", [time(identity.sent)]),
         elements("status", [status]),
         elements("msgType", [kind]),
         elements("source", [alert.owner.as_str()]),
@@ -131,27 +121,14 @@ pub fn message(publication: Publication<'_>) -> String {
     )
 }
 
-/// Returns `sender,identifier,sent` for the most recent earlier revisions, newest first.
-fn earlier_messages(publication: Publication<'_>) -> Vec<String> {
-    let Publication {
-        alert,
-        history,
-        publisher,
-    } = publication;
-
-    let mut messages = Vec::new();
-    let revisions = history.revisions.iter().enumerate();
-    for (index, at) in revisions.rev().skip(1).take(REFERENCES_MAX) {
-        let number = index + 1;
-        messages.push(format!(
-            "{},{}.{number},{}",
-            publisher.sender,
-            alert.id,
-            time(*at)
-        ));
-    }
-
-    messages
+/// Returns `sender,identifier,sent`.
+fn reference(message: &Identity<'_>) -> String {
+    format!(
+        "{},{},{}",
+        message.sender,
+        message.identifier,
+        time(message.sent)
+    )
 }
 
 /// Describes who may read the alert. Returns `None` if it is public.
@@ -300,9 +277,10 @@ fn area_block(area: &Area, description: &str) -> String {
 
 /// Returns the Atom entry for an alert, which links to `<directory>/<identifier>.xml`.
 ///
-/// Each revision has its own entry ID, because feed readers skip IDs that they have already seen.
+/// Each message has its own entry ID, because feed readers skip IDs that they have already seen.
 pub fn entry(publication: Publication<'_>, directory: &str) -> String {
-    let name = identifier(publication);
+    let identity = Identity::of(publication);
+    let name = &identity.identifier;
     let directory = escape_xml(directory);
     let publisher = publication.publisher;
     let tlp = publication.alert.tlp;
@@ -317,7 +295,7 @@ pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let parts = [
         elements(
             "id",
-            [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()])
+            [named_uuid(&[identity.sender.as_bytes(), name.as_bytes()])
                 .urn()
                 .to_string()],
         ),

@@ -46,6 +46,10 @@ impl Fixture {
             history,
             publisher: Publisher {
                 sender: "ua-1.example".to_owned(),
+                node_sender: Some(cap::NodeSender {
+                    name: "ua-1.example".to_owned(),
+                    until: time("2026-11-25T00:00:00Z"),
+                }),
                 members,
                 federation: "0123456789abcdef".to_owned(),
                 omits_names: false,

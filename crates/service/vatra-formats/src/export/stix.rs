@@ -473,6 +473,9 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     let Publication {
         alert, publisher, ..
     } = publication;
+    if publication.history.is_gone && !publisher.omits_names {
+        return withdrawn_responses(publication);
+    }
     if alert.responses.is_empty() {
         return Vec::new();
     }
@@ -521,6 +524,26 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
                 json!({"opinion": opinion, "object_refs": about}),
             );
         }
+    }
+
+    objects.list
+}
+
+/// Overwrites the responses to an alert that is gone. Nothing says any more who has responded, so every member gets a
+/// revoked note and opinion.
+fn withdrawn_responses(publication: Publication<'_>) -> Vec<Object> {
+    let mut objects = ObjectListBuilder::for_alert(publication);
+    let about = [report_id(publication.alert.id)];
+
+    for member in publication.publisher.members.keys() {
+        objects.set_author(publication.publisher, *member);
+
+        let note = json!({"abstract": "Withdrawn", "content": "Withdrawn", "object_refs": about});
+        objects.add("note", "responses", member.as_str(), note);
+
+        let opinion =
+            json!({"opinion": "neutral", "explanation": "Withdrawn", "object_refs": about});
+        objects.add("opinion", "opinions", member.as_str(), opinion);
     }
 
     objects.list

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_config::layout::{
-    ACCEPTED_SINKS_FILE, ALARM_SENDERS_FILE, AUDIT_CURSORS_DIR, ERASURES_FILE, FENCE_FILE,
-    OPEN_PAGES_FILE, SERVED_FILE, SITE_STATE_FILE,
+    ACCEPTED_SINKS_FILE, ALARM_SENDERS_FILE, AUDIT_CURSORS_DIR, CAP_SENDER_FILE, ERASURES_FILE,
+    FENCE_FILE, OPEN_PAGES_FILE, SERVED_FILE, SITE_STATE_FILE,
 };
 use vatra_config::state_file::StateFile;
 use vatra_protocol::wire::SITE_BYTES_MAX;
@@ -15,6 +15,7 @@ use vatra_runtime::threads::served::ServedTime;
 use vatra_store::Fence;
 
 use super::{AlarmSenders, Code, FindingExt, Findings, finding};
+use crate::cap_sender::SavedSender;
 use crate::sink_trust::{AcceptedSinks, UNREADABLE};
 use crate::unshared_pages::SavedPages;
 
@@ -54,6 +55,7 @@ pub(crate) fn unreadable_files(dir: &Path) -> Vec<(String, String)> {
     check(ALARM_SENDERS_FILE, AlarmSenders::problem);
     check(OPEN_PAGES_FILE, SavedPages::problem);
     check(SERVED_FILE, ServedTime::problem);
+    check(CAP_SENDER_FILE, SavedSender::problem);
     check(ERASURES_FILE, erasures_problem);
 
     let cursors = fs::read_dir(dir.join(AUDIT_CURSORS_DIR))

@@ -4,6 +4,7 @@
 //! exported as a placeholder without content.
 
 mod export;
+mod steps;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -174,14 +175,43 @@ impl Archive {
         let trust = context.trust();
         let members = trust.charter().current().members.iter();
 
+        let federation = federation_id(&hex::encode(trust.charter().founding_hash()));
+
+        let prefix = if self.realm.is_exercise() {
+            "exercise."
+        } else {
+            ""
+        };
+        let config = context.config();
+        let site = &config.certificate.certificate().site;
+        let member = context.member.as_str().to_lowercase();
+
+        let mut node_sender = context.cap_node_sender.clone();
+        if let Some(sender) = &mut node_sender {
+            sender.name.insert_str(0, prefix);
+        }
+
         Publisher {
-            sender: format!("{}.{:.8}.vatra", context.name, context.store_id),
+            sender: format!("{prefix}{site}.{member}.{federation:.8}.vatra"),
+            node_sender,
             members: members
                 .map(|member| (member.code, member.name.clone()))
                 .collect(),
-            federation: federation_id(&hex::encode(trust.charter().founding_hash())),
+            federation,
             omits_names: self.reader.caller.is_constituent(),
         }
+    }
+
+    /// Returns whether other nodes of the site may serve the caller too, each with its own dates.
+    #[must_use]
+    pub fn has_siblings(&self) -> bool {
+        self.reader.catalog.context.site().has_siblings()
+    }
+
+    /// Returns the latest date that an earlier run of this node has served.
+    #[must_use]
+    pub fn served_before_start(&self) -> WallMs {
+        self.reader.catalog.unscoped.served.time_at_start()
     }
 
     /// Returns a number that changes whenever a selection or an export may have changed.

@@ -21,7 +21,7 @@ pub struct ServedFile {
 }
 
 /// The content of the file.
-pub struct ServedTime(WallMs);
+pub struct ServedTime(pub WallMs);
 
 impl StateFile for ServedTime {
     const BYTES_MAX: usize = 64;
@@ -46,6 +46,11 @@ impl ServedFile {
 
     pub(crate) fn get(&self) -> WallMs {
         *self.saved.lock()
+    }
+
+    /// Returns the latest timestamp that an earlier run of the node has served.
+    pub fn time_at_start(&self) -> WallMs {
+        self.time_at_start
     }
 
     /// Returns whether an earlier run of the node may have served `revision`.

@@ -16,6 +16,7 @@ use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{AlertView, View, WallUs};
 use vatra_store::Snapshot;
 
+use super::steps::{ErasedChanges, StepReader, Times};
 use super::{Archive, ArchiveEntry};
 use crate::read::visible_records::VisibleRecords;
 
@@ -56,6 +57,7 @@ impl ExportedRecord {
 pub struct Export<'a> {
     archive: &'a Archive,
     restricted: Vec<(RecordId, Tlp)>,
+    erased: ErasedChanges,
 }
 
 impl Archive {
@@ -71,6 +73,7 @@ impl Archive {
         let mut export = Export {
             archive: self,
             restricted: Vec::new(),
+            erased: ErasedChanges::default(),
         };
         let content = render(&mut export)?;
 
@@ -99,7 +102,7 @@ impl Export<'_> {
         entry: &ArchiveEntry,
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
-        self.include_in(entry, Detail::Whole, render)
+        self.include_in(entry, Detail::Whole, None, render)
     }
 
     /// Like [`Export::include`], for a document that names no element of the record.
@@ -113,16 +116,45 @@ impl Export<'_> {
         entry: &ArchiveEntry,
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
-        self.include_in(entry, Detail::Outline, render)
+        self.include_in(entry, Detail::Outline, None, render)
+    }
+
+    /// Like [`Export::include`], for a CAP message, whose identity needs [`History::steps`].
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn include_cap_message(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), ServiceError> {
+        self.include_in(entry, Detail::Whole, Some(Times::Written), render)
+    }
+
+    /// Like [`Export::include_cap_message`], for the entry of a feed, which has only the message's identifier.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn include_cap_entry(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), ServiceError> {
+        self.include_in(entry, Detail::Whole, Some(Times::Received), render)
     }
 
     fn include_in(
         &mut self,
         entry: &ArchiveEntry,
         detail: Detail,
+        step_times: Option<Times>,
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
-        let record = self.read(entry, |records| load(records, entry, detail))?;
+        let steps = step_times.map(|times| StepReader {
+            times,
+            erased: &self.erased,
+        });
+        let record = self.read(entry, |records| load(records, entry, detail, steps))?;
         if let Some(record) = record
             && render(&record)
         {
@@ -185,6 +217,7 @@ fn load(
     records: &VisibleRecords<'_>,
     entry: &ArchiveEntry,
     detail: Detail,
+    steps: Option<StepReader<'_>>,
 ) -> anyhow::Result<Option<ExportedRecord>> {
     let Some((revisions, corrections)) = revisions_of(records, entry) else {
         return Ok(None);
@@ -221,7 +254,14 @@ fn load(
         revisions: &revisions,
         corrections: &corrections,
     };
-    let history = stored.history(visible.is_some(), detail)?;
+    let mut history = stored.history(visible.is_some(), detail)?;
+    history.is_gone = view.is_none() && !is_withheld;
+    if let Some(steps) = steps {
+        history.steps = match content {
+            Some(_) => steps.of_stored(records.views, &snapshot, &revisions, &corrections)?,
+            None => steps.of_erased(records.views, entry),
+        };
+    }
 
     let clearance = records.scope.clearance();
     let view = match view {
