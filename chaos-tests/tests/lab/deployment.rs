@@ -9,6 +9,8 @@ use chaos_tests::clients::{run, source_path};
 use chaos_tests::lab::hosts::isolated;
 use chaos_tests::lab::{Lab, LabConfig};
 
+use crate::site_lab::alert;
+
 #[test]
 fn every_command_of_the_operations_guide_succeeds() -> anyhow::Result<()> {
     isolated(&["age-keygen", "openssl", "python3"], || {
@@ -22,25 +24,53 @@ fn every_command_of_the_operations_guide_succeeds() -> anyhow::Result<()> {
     })
 }
 
+fn mount_proc(options: &str) -> anyhow::Result<()> {
+    run(Command::new("mount").args(["-t", "proc", "-o", options, "proc", "/proc"])).map(drop)
+}
+
 #[test]
-fn alerting_rules_find_their_process_metrics_under_the_unit() -> anyhow::Result<()> {
+fn loss_of_entries_is_noticed_without_a_boot_id() -> anyhow::Result<()> {
+    isolated(&["mount", "cp"], || {
+        let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+        let store = lab.node(0).dir().join("store");
+        let earlier = lab.dir().join("earlier");
+        mount_proc("subset=pid")?;
+
+        lab.start(0)?;
+        ensure!(lab.node(0).log()?.contains("failed to read the boot ID"));
+        lab.client(0).publish(&alert("Kept", "green"))?;
+        lab.node_mut(0).stop()?;
+        run(Command::new("cp").arg("-a").args([&store, &earlier]))?;
+
+        lab.start(0)?;
+        lab.client(0).publish(&alert("Lost", "red"))?;
+        lab.node_mut(0).kill()?;
+
+        // The disk forgets the writes of the second run, except those to `heights`.
+        fs::copy(store.join("heights"), earlier.join("heights"))?;
+        fs::remove_dir_all(&store)?;
+        fs::rename(&earlier, &store)?;
+
+        let checked = lab.cli(0).run(["fsck"])?;
+        ensure!(
+            checked.code != Some(0) && format!("{checked:?}").contains("are missing"),
+            "{checked:?}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn node_finds_its_boot_id_and_process_metrics_under_the_unit() -> anyhow::Result<()> {
     isolated(&["mount"], || {
         let deploy = source_path("../deploy");
-        ensure!(
-            fs::read_to_string(deploy.join("vatra@.service"))?
-                .contains("\nProtectProc=invisible\nProcSubset=pid\n")
-        );
+        let unit = fs::read_to_string(deploy.join("vatra@.service"))?;
+        ensure!(unit.contains("\nProtectProc=invisible\n") && !unit.contains("\nProcSubset="));
 
         let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
-        run(Command::new("mount").args([
-            "-t",
-            "proc",
-            "-o",
-            "hidepid=invisible,subset=pid",
-            "proc",
-            "/proc",
-        ]))?;
+        mount_proc("hidepid=invisible")?;
         lab.start(0)?;
+        ensure!(!lab.node(0).log()?.contains("boot ID"));
 
         let metrics = lab.client(0).metrics()?;
         let rules = fs::read_to_string(deploy.join("vatra.rules.yml"))?;

@@ -5,7 +5,7 @@
 //!
 //! It is updated before a commit is acknowledged, but without fsync. It is therefore complete if the store was closed,
 //! or if the machine has not restarted since, because the page cache outlives the process. Otherwise
-//! its heights are lower bounds.
+//! its heights are lower bounds, which still reveal a loss, but not its full extent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -29,6 +29,9 @@ const FILE_NAME: &str = "heights";
 const SLOT_BYTES: usize = 32;
 /// Takes the place of the boot ID once the file has been synced and closed.
 const CLOSED: [u8; 16] = *b"vatra closed   \n";
+/// Takes the place of a boot ID that cannot be read. It equals that of no boot.
+const UNKNOWN_BOOT: [u8; 16] = *b"vatra unknown  \n";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// For each log, the sequence number after its highest stored entry.
 pub(crate) type Heights = BTreeMap<LogId, u64>;
@@ -116,10 +119,18 @@ impl HeightsFile {
         };
 
         let path = dir.join(FILE_NAME);
-        let (Some(heights), Some(boot)) = (heights, boot_id()) else {
+        let Some(heights) = heights else {
             let _may_be_absent = fs::remove_file(&path);
             return Ok(None);
         };
+
+        let boot = boot_id().unwrap_or_else(|| {
+            tracing::warn!(
+                file = BOOT_ID_PATH,
+                "failed to read the boot ID; after a crash, a rebuild cannot confirm that it has recovered every entry"
+            );
+            UNKNOWN_BOOT
+        });
 
         let mut slots = BTreeMap::new();
         for (number, (log, height)) in (1..).zip(heights) {
@@ -293,7 +304,7 @@ fn decode_slot(slot: &[u8]) -> Option<([u8; 16], u64)> {
 
 /// Returns the random number that identifies this boot of the kernel (random(4)).
 fn boot_id() -> Option<[u8; 16]> {
-    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let text = fs::read_to_string(BOOT_ID_PATH).ok()?;
     let number = u128::from_str_radix(&text.trim().replace('-', ""), 16).ok()?;
     Some(number.to_be_bytes())
 }

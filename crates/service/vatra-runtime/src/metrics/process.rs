@@ -8,8 +8,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 /// Collector that reads `/proc/self` on each scrape. It reports nothing if procfs is unavailable.
-///
-/// It reads nothing else in `/proc`, because the systemd unit hides the rest with `ProcSubset=pid`.
 #[derive(Debug)]
 pub(super) struct ProcessCollector {
     /// Start time of the node in seconds since the Unix epoch.
