@@ -277,6 +277,30 @@ fn roster_comes_from_tables() -> Result<()> {
 }
 
 #[test]
+fn contact_with_a_known_external_id_is_updated() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    for label in ["--tlp green", "--tlp amber --to LT"] {
+        let id = format!("staff-{}", label.len());
+        let add = |fields: &str| {
+            let command = format!(
+                "contact add --external-id {id} --name Koval --role duty-officer {label} {fields}"
+            );
+            lab.json(0, &command)
+        };
+
+        let first = add("--phone +380505550100 --team SOC")?;
+        let second = add("--phone +380505550199")?;
+        assert_eq!(second["id"], first["id"]);
+        assert_eq!(add("--phone +380505550199")?["changed"], false);
+
+        let contact = lab.json(0, &format!("contact show {}", text(&first, "id")))?;
+        assert_eq!(contact["phones"], json!([{"number": "+380505550199"}]));
+        assert_eq!(contact["team"], "SOC");
+    }
+    Ok(())
+}
+
+#[test]
 fn row_updates_its_contact_and_never_adds_a_twin() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let import = |name: &str, table: &str, options: &str, code| {

@@ -57,7 +57,7 @@ pub(crate) struct AddArgs {
     /// Read the contact from a JSON file, or from standard input with `-`. Options override its fields.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// ID of the contact in its source system. Adding the same ID again does not create a duplicate.
+    /// ID of the contact in its source system. Adding the same ID again updates the given fields of that contact.
     #[arg(long, value_name = "ID")]
     external_id: Option<String>,
     #[command(flatten)]
@@ -143,6 +143,8 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     })?;
     let verb = if written.created {
         "added"
+    } else if written.changed {
+        "updated"
     } else {
         "already exists:"
     };

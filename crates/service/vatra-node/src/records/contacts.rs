@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX, contact_for_row};
-use vatra_protocol::{Audience, RecordId};
+use vatra_protocol::{Audience, FieldError, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::contact_elements::Phone;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
@@ -25,8 +26,8 @@ pub struct NewContact {
 }
 
 impl Records {
-    /// Adds a contact to this member's roster. A vCard or a row that was imported before updates its contact, and so does a row
-    /// about somebody in `roster`.
+    /// Adds a contact to this member's roster. A draft with the external ID of an active contact updates that contact, and
+    /// so does a row about somebody in `roster`.
     pub async fn create_contact(
         &self,
         caller: &Caller,
@@ -94,12 +95,10 @@ impl Records {
         contact: NewContact,
         tlp: Tlp,
     ) -> Result<WriteResult, ServiceError> {
-        let from_card = contact
-            .draft
-            .external_id
-            .as_ref()
-            .is_some_and(|id| id.starts_with(CARD_PREFIX) || id.starts_with(ROW_PREFIX));
-        let card = from_card.then(|| contact.draft.clone());
+        let external_id = contact.draft.external_id.as_ref();
+        let is_card =
+            external_id.is_some_and(|id| id.starts_with(CARD_PREFIX) || id.starts_with(ROW_PREFIX));
+        let update = external_id.map(|_| contact.draft.clone());
         let class = contact.draft.class();
         let create = contact
             .draft
@@ -112,7 +111,7 @@ impl Records {
             class,
         };
         let written = self.submit(caller, op, IfMatch::default()).await?;
-        let Some(card) = card.filter(|_| !written.created) else {
+        let Some(draft) = update.filter(|_| !written.created) else {
             return Ok(written);
         };
 
@@ -124,7 +123,12 @@ impl Records {
             .await?
         {
             Some(View::Contact(stored)) if stored.status == ContactStatus::Active => {
-                self.update_contact(caller, id, card_patch(card, &stored), IfMatch::default())
+                let patch = if is_card {
+                    card_patch(draft, &stored)
+                } else {
+                    draft_patch(draft, &stored)?
+                };
+                self.update_contact(caller, id, patch, IfMatch::default())
                     .await
             }
             _ => Ok(written),
@@ -183,6 +187,32 @@ fn with_entered_details(mut row: ContactDraft, stored: &ContactView) -> ContactD
     row.phones.extend(kept);
     row.note = stored.note.clone().or(row.note);
     row
+}
+
+/// Returns the patch that gives `stored` the fields that `draft` sets. It never lowers the label, or removes a shift.
+fn draft_patch(mut draft: ContactDraft, stored: &ContactView) -> Result<ContactPatch, FieldError> {
+    draft.external_id = None;
+    draft.audience = None;
+    draft.tlp.take_if(|tlp| *tlp < stored.tlp);
+
+    // The contact may also hold an imported rota.
+    let mut shifts = std::mem::take(&mut draft.shifts);
+    shifts.retain(|shift| !stored.shifts.contains(shift));
+
+    // A patch writes every value that it has, so an unchanged one would make each repetition an edit.
+    let old = json!(stored);
+    let mut fields = json!(draft);
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|name, new| !new.is_null() && *new != json!([]) && *new != old[name]);
+    }
+
+    Ok(ContactPatch {
+        shifts: SetPatch::Change {
+            add: shifts,
+            remove: Vec::new(),
+        },
+        ..ContactPatch::from_json(fields.to_string().as_bytes())?
+    })
 }
 
 /// Returns the patch that gives a contact the name, numbers and addresses of its `card`, and the card's other values.
