@@ -56,6 +56,30 @@ def rota_needs_its_encoding_and_a_column(folder):
     assert shift["from"].startswith(f"{day:%Y-%m-%d}T08:00"), shift
 
 
+def rota_needs_the_meaning_of_a_title_and_consent_to_replace(folder):
+    start = datetime.now(UTC) + timedelta(days=9)
+    rota = Path(folder, "rota.ics")
+    rota.write_text(
+        "BEGIN:VCALENDAR\nBEGIN:VEVENT\nSUMMARY:Dyżur: Олена Коваль\n"
+        f"DTSTART:{start:%Y%m%d}T080000Z\nDURATION:P1D\nEND:VEVENT\nEND:VCALENDAR\n"
+    )
+
+    ua.click('[aria-label="Import rota: Duty desk"]')
+    ua.find("dialog [type=file]").send_keys(str(rota))
+    ua.find("dialog .targets li", "Not understood")
+    ua.find("dialog button.primary:disabled")
+    choose("title-0", "backup")
+    ua.find("dialog .notice", "another schedule")
+    ua.find("dialog button.primary:disabled")
+    ua.check_accessibility("the questions about a rota")
+
+    ua.click("dialog [name=replace]")
+    ua.click("dialog button", "Import rota")
+    ua.gone("dialog[open]")
+    (shift,) = ua.get(f"/contacts/{desk}")["shifts"]
+    assert shift["duty"] == "backup", shift
+
+
 def paste_cannot_lower_its_label():
     def paste(text):
         ua.find("[name=pasted]").send_keys(text)
@@ -115,6 +139,7 @@ try:
     contacts_come_from_a_sheet()
     with TemporaryDirectory() as scratch:
         rota_needs_its_encoding_and_a_column(scratch)
+        rota_needs_the_meaning_of_a_title_and_consent_to_replace(scratch)
         identical_file_does_not_rename_the_first(scratch)
     paste_cannot_lower_its_label()
     paste_says_what_will_not_be_blocked()

@@ -390,6 +390,23 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
         "{preview:?}"
     );
 
+    // Neither an unknown word nor another schedule changes who is on call.
+    let other =
+        std::fs::read_to_string(&path)?.replace("OLENA On-Call (GoAlert: Desk)", "Taras dyżur");
+    let other = lab.write("other.ics", &other)?;
+    let meaning = ["--title", "NAME dyżur=backup"];
+    for (options, remedy) in [
+        (&[][..], "--title \"NAME dyżur="),
+        (&meaning[..], "--replace"),
+    ] {
+        let command = ["contact", "import-rota", &desk, &other];
+        let refusal = lab
+            .cli(UA)
+            .run(command.iter().chain(options))?
+            .expect_code(1)?;
+        assert!(refusal.stderr.contains(remedy), "{refusal:?}");
+    }
+
     let recipients = lab.write("recipients", "\nOlena = olena\nIvan = ivan")?;
     let refused = lab.cli(UA).run(
         format!("sink add webhook pager --preset ntfy --url https://ntfy.example/duty --recipients-file {recipients}").split(' '),

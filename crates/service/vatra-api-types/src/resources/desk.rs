@@ -422,9 +422,30 @@ pub struct RotaBody {
     /// The file as it was saved, which can be an xlsx workbook.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<crate::UploadedFile>,
-    /// Whether to return the result without storing it.
+    /// What the titles mean, by their `pattern` in any case. The import is refused while a pattern is read as `unknown`
+    /// or `ambiguous`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub titles: BTreeMap<String, TitleMeaning>,
+    /// Whether to replace the previous import even if the file seems to be another schedule.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+    /// Whether to return the result without storing it. What would refuse the import is then a warning.
     #[serde(default)]
     pub dry_run: bool,
+}
+
+/// What the events of a rota with one pattern of title are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TitleMeaning {
+    /// Shifts of the primary.
+    Primary,
+    /// Shifts of the backup.
+    Backup,
+    /// Absences, which cancel the shifts of their person.
+    Absence,
+    /// Events that do not affect who is on call.
+    Ignore,
 }
 
 /// The result of importing a rota.
@@ -436,6 +457,9 @@ pub struct Rota {
     pub gaps: Vec<Period>,
     /// Each distinct pattern of title with its interpretation, in the order of the file.
     pub patterns: Vec<TitlePattern>,
+    /// Whether the file seems to be another schedule than the previous import, so that storing it needs `replace`.
+    #[serde(default)]
+    pub other_schedule: bool,
     /// What a person must check: titles that are not understood, events that were left out, overlapping primaries, times
     /// without a primary, and shifts of the previous import that are removed.
     pub warnings: Vec<String>,
@@ -477,8 +501,12 @@ pub enum TitleReading {
     OutOfOffice,
     /// A cancelled event.
     Cancelled,
-    /// Either a shift or an absence.
+    /// Either a shift or an absence. It needs a meaning in `titles`.
     Ambiguous,
+    /// An event whose title has unknown words. It needs a meaning in `titles`.
+    Unknown,
+    /// An event that has the meaning `ignore`.
+    Ignored,
     /// An event that names no active contact.
     Nobody,
     /// An event that names several contacts.

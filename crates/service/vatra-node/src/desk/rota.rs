@@ -6,10 +6,10 @@ mod review;
 mod tests;
 mod turns;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError};
+use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError, TitleMeaning};
 use vatra_core::local::LocalError;
 use vatra_formats::export::tlp_label;
 use vatra_formats::import::icalendar::{ID_PREFIX, Names};
@@ -24,7 +24,7 @@ use vatra_schema::enums::{ContactStatus, Party, Tlp};
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::view::ContactView;
 
-use self::patterns::Titles;
+use self::patterns::{Titles, check_understood};
 use self::review::Review;
 use self::turns::Absences;
 use super::Desk;
@@ -33,10 +33,14 @@ use super::roster::{MemberRoster, gaps};
 use super::upload::Upload;
 use crate::read::Disclosed;
 
+const OTHER_SCHEDULE: &str = "the file seems to be another schedule: it would remove all primary or all backup shifts of the previous import";
+const OTHER_SCHEDULE_REMEDY: &str =
+    "to keep both schedules, import it into another contact; otherwise use --replace";
+
 impl Desk {
     /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar or table. Shifts that were entered
-    /// by hand are kept. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift ahead, or has a
-    /// stricter label than the contact.
+    /// by hand are kept. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift ahead, has a
+    /// stricter label than the contact or a title that is not understood, or is another schedule.
     pub async fn import_rota(
         &self,
         caller: &Caller,
@@ -46,6 +50,8 @@ impl Desk {
         let RotaBody {
             text,
             file,
+            titles,
+            replace,
             dry_run,
         } = request;
         let upload = Upload::new(text, file)?;
@@ -66,14 +72,16 @@ impl Desk {
                     .find(|contact| contact.id == id)
                     .ok_or_else(not_found)?;
 
-                let value =
-                    plan(&upload, contact, &contacts, wall()).map_err(ServiceError::from)?;
+                let value = plan(&upload, &titles, contact, &contacts, wall())
+                    .map_err(ServiceError::from)?;
                 let records = value.sources.iter().copied().collect();
                 Ok(Disclosed { value, records })
             })
             .await?;
 
         if !dry_run {
+            check_storable(&rota, replace)?;
+
             let patch = ContactPatch {
                 shifts: SetPatch::Change {
                     add: shifts,
@@ -91,6 +99,20 @@ impl Desk {
     }
 }
 
+/// Fails if storing `rota` would rest on a guess about what the file means.
+fn check_storable(rota: &Rota, may_replace: bool) -> Result<(), FieldError> {
+    check_understood(&rota.patterns)?;
+    if rota.other_schedule && !may_replace {
+        return Err(FieldError::new(
+            "replace",
+            format!("is not set, but {OTHER_SCHEDULE}"),
+            OTHER_SCHEDULE_REMEDY,
+        ));
+    }
+
+    Ok(())
+}
+
 /// What an import will do.
 struct Planned {
     rota: Rota,
@@ -104,6 +126,7 @@ struct Planned {
 
 fn plan(
     upload: &Upload,
+    meanings: &BTreeMap<String, TitleMeaning>,
     desk: &ContactView,
     contacts: &[Arc<ContactView>],
     now: WallMs,
@@ -124,7 +147,7 @@ fn plan(
         ignored_columns,
         ..
     } = read(upload, desk, names.clone(), now)?;
-    let mut titles = Titles::read(&events, &Names::new(&desk.name, names));
+    let mut titles = Titles::read(&events, &Names::new(&desk.name, names), meanings);
 
     // One person's own calendar is imported into that person's contact.
     let name = desk.name.to_lowercase();
@@ -133,7 +156,7 @@ fn plan(
             .iter()
             .any(|event| event.title.to_lowercase() == name);
     if !titles.names_somebody() && is_personal {
-        titles = Titles::read(&events, &Names::personal(desk.id, names_of(desk)));
+        titles = Titles::read(&events, &Names::personal(desk.id, names_of(desk)), meanings);
     }
 
     let patterns = titles.patterns(&mut warnings);
@@ -198,6 +221,13 @@ fn plan(
     warnings.extend(review.times_without_primary());
     warnings.extend(review.removed(&before));
 
+    // The shifts are incomplete while a title lacks its meaning.
+    let other_schedule =
+        check_understood(&patterns).is_ok() && review.is_other_schedule(&before, &absences);
+    if other_schedule {
+        warnings.push(format!("{OTHER_SCHEDULE}; {OTHER_SCHEDULE_REMEDY}"));
+    }
+
     let mut sources = BTreeSet::from([(desk.id, desk.tlp)]);
     for staffed in before.iter().chain(&after) {
         sources.extend([staffed.desk, staffed.person].map(|contact| (contact.id, contact.tlp)));
@@ -212,6 +242,7 @@ fn plan(
         shifts: named.collect(),
         gaps: gaps(own.map(|it| it.shift), now),
         patterns,
+        other_schedule,
         warnings,
         ignored_columns,
     };

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_api_types::routes::{CreateContact, ExtractContacts, ImportRota};
 use vatra_api_types::{
-    Period, RotaBody, TitlePattern, TitleReading, UploadedFile, VcardBody, WriteResult,
+    Period, RotaBody, TitleMeaning, TitlePattern, TitleReading, UploadedFile, VcardBody,
+    WriteResult,
 };
 use vatra_client::Error;
 use vatra_formats::import::{is_workbook, label_in_name, read_text};
@@ -52,9 +53,25 @@ pub(crate) struct RotaArgs {
     file: PathBuf,
     #[command(flatten)]
     reading: FileArgs,
+    /// Meaning of a title as --dry-run lists it: primary, backup, absence or ignore. Required for each title that is not
+    /// understood.
+    #[arg(long = "title", value_name = "TITLE=MEANING", value_parser = parse_title)]
+    titles: Vec<(String, TitleMeaning)>,
+    /// Replace the previous import even if the file seems to be another schedule.
+    #[arg(long)]
+    replace: bool,
     /// List the shifts, the gaps and how each title was read, without storing anything.
     #[arg(long)]
     dry_run: bool,
+}
+
+fn parse_title(text: &str) -> Result<(String, TitleMeaning), String> {
+    // A title can have an equals sign too.
+    let parsed = text.rsplit_once('=').and_then(|(title, meaning)| {
+        let meaning = serde_json::from_value(json!(meaning.trim())).ok()?;
+        Some((title.trim().to_owned(), meaning))
+    });
+    parsed.ok_or("expected a title, = and one of primary, backup, absence and ignore, such as \"NAME - urlop=absence\"".to_owned())
 }
 
 pub(super) fn import(
@@ -201,6 +218,8 @@ pub(super) fn import_rota(
     let body = RotaBody {
         text,
         file,
+        titles: args.titles.iter().cloned().collect(),
+        replace: args.replace,
         dry_run: args.dry_run,
     };
     let api = target.connect()?;
@@ -247,6 +266,11 @@ pub(super) fn import_rota(
         print::warning(&print::sanitize(warning));
     }
     print_ignored(&rota.ignored_columns);
+    if rota.patterns.iter().any(|pattern| !pattern.understood) {
+        print::hint(
+            "--title \"TITLE=MEANING\" says what a title means: primary, backup, absence or ignore",
+        );
+    }
 
     let outcome = if args.dry_run {
         "found; dry run, nothing was stored"
@@ -264,7 +288,9 @@ fn describe_reading(pattern: &TitlePattern) -> String {
         TitleReading::Absence => "absence",
         TitleReading::OutOfOffice => "absence (marked as out of office)",
         TitleReading::Cancelled => "cancelled",
-        TitleReading::Ambiguous => "ignored: could be a shift or an absence",
+        TitleReading::Ambiguous => "NOT UNDERSTOOD: could be a shift or an absence",
+        TitleReading::Unknown => "NOT UNDERSTOOD",
+        TitleReading::Ignored => "ignored",
         TitleReading::Nobody => "ignored: names no active contact",
         TitleReading::Several => "ignored: names several contacts",
     }
@@ -276,15 +302,6 @@ fn describe_reading(pattern: &TitlePattern) -> String {
     );
     if is_shift && pattern.level > 0 {
         text += &format!(", level {} (overrides lower levels)", pattern.level);
-    }
-
-    // The reading of an ignored title already says what is wrong with it.
-    let is_ignored = matches!(
-        pattern.read_as,
-        TitleReading::Ambiguous | TitleReading::Nobody | TitleReading::Several
-    );
-    if !pattern.understood && !is_ignored {
-        text += " (NOT UNDERSTOOD)";
     }
     text
 }

@@ -28,7 +28,7 @@ const base64Of = file =>
  * @param {string | undefined} chosen
  * @param {(value: string | undefined) => void} onChoose
  */
-const choice = (name, caption, choices, chosen, onChoose) =>
+export const choice = (name, caption, choices, chosen, onChoose) =>
   h(
     'label',
     { class: 'line' },

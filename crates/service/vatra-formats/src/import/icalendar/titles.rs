@@ -113,6 +113,8 @@ pub enum NoShift {
 pub struct Title {
     /// The title and any categories, with `NAME` for each contact and `#` for each number of several digits.
     pub pattern: String,
+    /// The one contact that the event is about.
+    pub person: Option<RecordId>,
     /// The person and the duty, or the reason why the event covers nothing.
     pub shift: Result<(RecordId, ShiftDuty), NoShift>,
     /// The priority level of Grafana OnCall, such as 2 for `[L2]`, or else 0. A higher level overrides a lower one.
@@ -217,6 +219,7 @@ impl Names {
 
         Title {
             pattern,
+            person: person.ok(),
             shift: person.and_then(|person| shift_of(person, &rest, event)),
             level,
             unknown_words: self.unknown_words(&rest),

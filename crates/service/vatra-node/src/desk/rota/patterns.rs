@@ -1,9 +1,13 @@
 //! The titles of a rota, grouped by pattern so that a person can check how each was read.
+//!
+//! A word that is not understood can turn a shift into an absence. An event with such a word therefore has no effect, and
+//! stops the import, until the person says what its pattern means.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{TitlePattern, TitleReading};
+use vatra_api_types::{TitleMeaning, TitlePattern, TitleReading};
 use vatra_formats::import::icalendar::{Event, Names, NoShift, Title};
+use vatra_protocol::FieldError;
 use vatra_schema::enums::ShiftDuty;
 
 /// The events of a calendar, and how their titles were read.
@@ -19,12 +23,17 @@ pub(super) struct Titles<'a> {
 struct Series<'a> {
     first: &'a Event,
     title: Title,
+    read_as: TitleReading,
     occurrences: usize,
 }
 
 impl<'a> Titles<'a> {
-    /// Reads the titles of `events`, which are in order.
-    pub(super) fn read(events: &'a [Event], names: &Names) -> Titles<'a> {
+    /// Reads the titles of `events`, which are in order. `meanings` says what some of their patterns mean.
+    pub(super) fn read(
+        events: &'a [Event],
+        names: &Names,
+        meanings: &BTreeMap<String, TitleMeaning>,
+    ) -> Titles<'a> {
         let mut titles = Titles {
             occurrences: Vec::new(),
             series: BTreeMap::new(),
@@ -39,51 +48,69 @@ impl<'a> Titles<'a> {
             let series = titles
                 .series
                 .entry((event.line, &event.title))
-                .or_insert_with(|| Series {
-                    first: event,
-                    title: names.read(event),
-                    occurrences: 0,
-                });
+                .or_insert_with(|| Series::new(event, names.read(event)));
             series.occurrences += 1;
             titles.occurrences.push(event);
+        }
+
+        let has_one_schedule = titles.has_one_schedule();
+        let meanings = BTreeMap::from_iter(
+            meanings
+                .iter()
+                .map(|(pattern, meaning)| (pattern.to_lowercase(), *meaning)),
+        );
+        for series in titles.series.values_mut() {
+            let meaning = meanings.get(&series.title.pattern.to_lowercase());
+            series.decide(meaning.copied(), has_one_schedule);
         }
 
         titles
     }
 
-    /// Returns the occurrences that have a length, in order, each with its title.
-    pub(super) fn occurrences(&self) -> impl Iterator<Item = (&'a Event, &Title)> {
-        self.occurrences
-            .iter()
-            .map(|event| (*event, &self.series[&(event.line, &*event.title)].title))
-    }
-
-    /// Returns whether any title names a person, if only as absent. Otherwise the file is probably not this desk's rota.
-    pub(super) fn names_somebody(&self) -> bool {
-        self.series
-            .values()
-            .any(|series| !matches!(series.title.shift, Err(NoShift::Nobody | NoShift::Several)))
-    }
-
-    /// Returns the distinct patterns in the order of the file, and warns once about each that is not understood.
-    pub(super) fn patterns(&self, warnings: &mut Vec<String>) -> Vec<TitlePattern> {
-        // `On Call - NAME - urlop` looks like the title of a schedule, but a calendar is the export of only one.
+    /// Returns whether the titles in the form of a known scheduler all name the same schedule.
+    ///
+    /// `On Call - NAME - urlop` looks like the title of a schedule, but a calendar is the export of only one. Titles that
+    /// are given a meaning count too, or explaining the real schedule would make the other one a shift.
+    fn has_one_schedule(&self) -> bool {
         let mut schedules = BTreeSet::new();
         for Series { title, .. } in self.series.values() {
             if title.names_schedule && matches!(title.shift, Ok((_, ShiftDuty::Primary))) {
                 schedules.insert(&title.unknown_words);
             }
         }
-        let has_one_schedule = schedules.len() <= 1;
 
+        schedules.len() <= 1
+    }
+
+    /// Returns the occurrences that have a length and are neither unknown nor ignored, in order, each with its title.
+    pub(super) fn occurrences(&self) -> impl Iterator<Item = (&'a Event, &Title)> {
+        self.occurrences.iter().filter_map(|event| {
+            let series = &self.series[&(event.line, &*event.title)];
+            let has_effect = !matches!(
+                series.read_as,
+                TitleReading::Unknown | TitleReading::Ignored
+            );
+            has_effect.then_some((*event, &series.title))
+        })
+    }
+
+    /// Returns whether any title names a person, if only as absent. Otherwise the file is probably not this desk's rota.
+    pub(super) fn names_somebody(&self) -> bool {
+        self.series
+            .values()
+            .any(|series| series.title.person.is_some())
+    }
+
+    /// Returns the distinct patterns in the order of the file, and warns once about each that is not understood.
+    pub(super) fn patterns(&self, warnings: &mut Vec<String>) -> Vec<TitlePattern> {
         let mut patterns = Vec::new();
         let mut indexes = BTreeMap::new();
         for (&(line, _), series) in &self.series {
             let Series { first, title, .. } = series;
-            let read_as = series.read_as();
+            let read_as = series.read_as;
 
             let index = *indexes.entry((&title.pattern, read_as)).or_insert_with(|| {
-                let doubt = series.doubt(has_one_schedule);
+                let doubt = series.doubt();
                 if let Some(doubt) = &doubt {
                     warnings.push(format!("line {line}: \"{:.80}\" {doubt}", first.title));
                 }
@@ -115,51 +142,95 @@ impl<'a> Titles<'a> {
     }
 }
 
-impl Series<'_> {
-    fn read_as(&self) -> TitleReading {
-        match self.title.shift {
+impl<'a> Series<'a> {
+    /// Creates a series that is read by the known words of its title alone.
+    fn new(first: &'a Event, title: Title) -> Series<'a> {
+        let read_as = match title.shift {
             Ok((_, ShiftDuty::Backup)) => TitleReading::Backup,
             Ok(_) => TitleReading::Primary,
-            Err(NoShift::Absence(_)) if self.first.is_out_of_office => TitleReading::OutOfOffice,
+            Err(NoShift::Absence(_)) if first.is_out_of_office => TitleReading::OutOfOffice,
             Err(NoShift::Absence(_)) => TitleReading::Absence,
             Err(NoShift::Cancelled) => TitleReading::Cancelled,
             Err(NoShift::Ambiguous) => TitleReading::Ambiguous,
             Err(NoShift::Nobody) => TitleReading::Nobody,
             Err(NoShift::Several) => TitleReading::Several,
-        }
-    }
-
-    /// Returns why the title is not understood, what was done with it, and the remedy. Returns `None` if it is understood.
-    fn doubt(&self, has_one_schedule: bool) -> Option<String> {
-        const IF_ABSENCE: &str =
-            "if it is an absence, mark it as out of office or add \"leave\" to its title";
-        const IF_NOT_PRIMARY: &str = "if it is an absence, mark it as out of office or add \"leave\" to its title; if it is a backup shift, add \"backup\"";
-        const IF_SHIFT: &str = "if it is a shift, put only the name in its title";
-        const ONE_NAME: &str = "if it is a shift or an absence, put the name or e-mail address of one contact in its title";
-
-        let (taken_for, remedy) = match self.title.shift {
-            Err(reason @ (NoShift::Nobody | NoShift::Several)) => {
-                return Some(format!("{reason}, so it is ignored; {ONE_NAME}"));
-            }
-            Err(reason @ NoShift::Ambiguous) => {
-                return Some(format!("{reason}, so it is ignored; {IF_SHIFT}"));
-            }
-            // The mark means the same in every language.
-            Err(NoShift::Absence(_)) if self.first.is_out_of_office => return None,
-            Err(NoShift::Absence(_)) => ("an absence", IF_SHIFT),
-            Err(NoShift::Cancelled) => ("cancelled", IF_SHIFT),
-            Ok((_, ShiftDuty::Backup)) => ("a backup shift", IF_ABSENCE),
-            Ok(_) => ("a primary shift", IF_NOT_PRIMARY),
         };
 
-        let unknown = &self.title.unknown_words;
-        if unknown.is_empty() || (self.title.names_schedule && has_one_schedule) {
-            return None;
+        Series {
+            first,
+            title,
+            read_as,
+            occurrences: 0,
         }
-
-        Some(format!(
-            "is read as {taken_for}, but \"{:.80}\" is not understood; {remedy}",
-            unknown.join(" ")
-        ))
     }
+
+    /// Applies the `meaning` of the pattern. Without one, withdraws a reading that unknown words could contradict.
+    fn decide(&mut self, meaning: Option<TitleMeaning>, has_one_schedule: bool) {
+        // The mark means the same in every language, and outweighs any title.
+        if self.read_as == TitleReading::OutOfOffice {
+            return;
+        }
+        if meaning == Some(TitleMeaning::Ignore) {
+            self.read_as = TitleReading::Ignored;
+            return;
+        }
+        let Some(person) = self.title.person else {
+            return;
+        };
+
+        let is_explained =
+            self.title.unknown_words.is_empty() || (self.title.names_schedule && has_one_schedule);
+        (self.read_as, self.title.shift) = match meaning {
+            Some(TitleMeaning::Primary) => {
+                (TitleReading::Primary, Ok((person, ShiftDuty::Primary)))
+            }
+            Some(TitleMeaning::Backup) => (TitleReading::Backup, Ok((person, ShiftDuty::Backup))),
+            Some(TitleMeaning::Absence) => (TitleReading::Absence, Err(NoShift::Absence(person))),
+            None if !is_explained => (TitleReading::Unknown, self.title.shift),
+            _ => return,
+        };
+    }
+
+    /// Returns why the title is not understood, and the remedy. Returns `None` if it is understood.
+    fn doubt(&self) -> Option<String> {
+        const ONE_NAME: &str = "if it is a shift or an absence, put the name or e-mail address of one contact in its title";
+
+        match (self.read_as, self.title.shift) {
+            (TitleReading::Nobody | TitleReading::Several, Err(reason)) => {
+                Some(format!("{reason}, so it is ignored; {ONE_NAME}"))
+            }
+            (TitleReading::Ambiguous, Err(reason)) => {
+                Some(format!("{reason}; say what this title means"))
+            }
+            (TitleReading::Unknown, _) => Some(format!(
+                "has \"{:.80}\", which is not understood; say what this title means",
+                self.title.unknown_words.join(" ")
+            )),
+            _ => None,
+        }
+    }
+}
+
+/// Fails if one of `patterns` names a person, but is not understood.
+pub(super) fn check_understood(patterns: &[TitlePattern]) -> Result<(), FieldError> {
+    let mut open = patterns
+        .iter()
+        .filter(|it| matches!(it.read_as, TitleReading::Unknown | TitleReading::Ambiguous));
+    let Some(TitlePattern { pattern, line, .. }) = open.next() else {
+        return Ok(());
+    };
+
+    let others = match open.count() {
+        0 => String::new(),
+        count => format!(", and for {count} more that a dry run lists"),
+    };
+    Err(FieldError::new(
+        "titles",
+        format!(
+            "lacks a meaning for \"{pattern:.200}\" (line {line}), which is not understood{others}"
+        ),
+        format!(
+            "give it the meaning primary, backup, absence or ignore, as in --title \"{pattern:.200}=absence\""
+        ),
+    ))
 }

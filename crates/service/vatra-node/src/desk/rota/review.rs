@@ -3,7 +3,7 @@
 //! Pages go to the people on the shifts of all our contacts, so these checks also see the shifts that were entered by
 //! hand, and the schedules of other contacts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::contact_elements::Shift;
@@ -125,6 +125,38 @@ impl<'a> Review<'a> {
         })
     }
 
+    /// Returns whether the previous import, whose shifts are among `before`, has a duty that the file does not continue.
+    pub(super) fn is_other_schedule(&self, before: &[Staffed<'_>], absences: &Absences) -> bool {
+        let mut by_duty = BTreeMap::<_, Vec<_>>::new();
+        for old in before {
+            if old.desk.id == self.desk && old.is_imported() {
+                by_duty.entry(old.duty()).or_default().push(old);
+            }
+        }
+
+        by_duty
+            .values()
+            .any(|remaining| !self.continues(remaining, absences))
+    }
+
+    /// Returns whether the file is a later version of the `remaining` shifts of one duty.
+    ///
+    /// Such a version repeats some of them, cancels them by an absence, or hands the only one to somebody else. The
+    /// schedule of other people, of another duty or of another month does none of that.
+    fn continues(&self, remaining: &[&Staffed<'_>], absences: &Absences) -> bool {
+        let may_be_handover = remaining.len() == 1;
+
+        remaining.iter().any(|old| {
+            let Shift { from, to, .. } = *old.shift;
+            let mut simultaneous = self.imported.iter().filter(|new| {
+                new.duty() == old.duty() && new.shift.from < to && from < new.shift.to
+            });
+
+            simultaneous.any(|new| may_be_handover || new.person.id == old.person.id)
+                || absences.first_during(old.person.id, from, to).is_some()
+        })
+    }
+
     /// Warns if the previous import, whose shifts are among `before`, gave somebody a duty that this one takes away.
     pub(super) fn removed(&self, before: &[Staffed<'_>]) -> Option<String> {
         let mut removed = Vec::new();
@@ -148,8 +180,7 @@ impl<'a> Review<'a> {
         let (since, _) = removed.iter().min()?;
         let people = BTreeSet::from_iter(removed.iter().map(|(_, name)| *name));
         Some(format!(
-            "this file replaces the previous import, and removes or shortens {} of its shifts ({}), first at {} UTC; \
-             to keep two schedules, import each into a contact of its own",
+            "this file replaces the previous import, and removes or shortens {} of its shifts ({}), first at {} UTC",
             removed.len(),
             Vec::from_iter(people).join(", "),
             minutes(*since)

@@ -29,6 +29,16 @@ impl Team {
         holder: usize,
         events: impl IntoIterator<Item = (&'a str, u64, u64)>,
     ) -> Rota {
+        self.import_with(holder, events, &[])
+    }
+
+    /// Like [`Team::import`], with the meanings of some patterns.
+    fn import_with<'a>(
+        &mut self,
+        holder: usize,
+        events: impl IntoIterator<Item = (&'a str, u64, u64)>,
+        meanings: &[(&str, TitleMeaning)],
+    ) -> Rota {
         let time = |hours| WallMs(hours * HOUR_MS).to_string()[..19].replace(['-', ':'], "");
         let mut text = "BEGIN:VCALENDAR\n".to_owned();
         for (title, from, to) in events {
@@ -41,7 +51,10 @@ impl Team {
         text += "END:VCALENDAR\n";
 
         let upload = Upload::new(Some(text), None).unwrap();
-        let planned = plan(&upload, &self.0[holder], &self.0, NOW).unwrap();
+        let meanings = meanings
+            .iter()
+            .map(|(pattern, meaning)| ((*pattern).to_owned(), *meaning));
+        let planned = plan(&upload, &meanings.collect(), &self.0[holder], &self.0, NOW).unwrap();
         Arc::make_mut(&mut self.0[holder]).shifts = planned.shifts;
         planned.rota
     }
@@ -112,7 +125,7 @@ fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
         Vec::from_iter(patterns),
         [
             ("NAME", TitleReading::Primary, true, 2),
-            ("NAME (Time Off)", TitleReading::Primary, false, 2),
+            ("NAME (Time Off)", TitleReading::Unknown, false, 2),
             ("Backup: NAME", TitleReading::Backup, true, 1),
             ("NAME vacation", TitleReading::Absence, true, 1),
             ("Ivan", TitleReading::Nobody, false, 1),
@@ -121,7 +134,7 @@ fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
     assert_warnings(
         &rota,
         &[
-            r#"line 12: "Olena (Time Off)" is read as a primary shift, but "time off" is not understood"#,
+            r#"line 12: "Olena (Time Off)" has "time off", which is not understood"#,
             r#""Ivan" names no active contact"#,
         ],
     );
@@ -133,8 +146,64 @@ fn name_of_a_schedule_is_understood_only_if_there_is_one() {
     assert_warnings(&import([shift, ("On Call - Taras - SOC", 20, 40)]), &[]);
     assert_warnings(
         &import([shift, ("On Call - Taras - urlop", 20, 40)]),
-        &[r#""soc" is not"#, r#""urlop" is not"#],
+        &[
+            r#""soc", which is not"#,
+            r#""urlop", which is not"#,
+            "no primary",
+        ],
     );
+
+    let events = [shift, ("On Call - Taras - urlop", 20, 40)];
+    let rota = Team::new().import_with(
+        DESK,
+        events,
+        &[("On Call - NAME - SOC", TitleMeaning::Primary)],
+    );
+    assert!(check_storable(&rota, false).is_err());
+}
+
+#[test]
+fn title_that_is_not_understood_has_no_effect_and_stops_the_import() {
+    for title in [
+        "Olena - urlop",
+        "Olena 🌴",
+        "Backup? Olena",
+        "Taras not on vacation",
+        "Olena (holiday cover)",
+    ] {
+        let rota = import([("Taras", 0, 100), (title, 0, 100)]);
+        assert_eq!(hours_of(&rota, "Olena"), [], "{title}");
+        assert_eq!(hours_of(&rota, "Taras"), [(0, 100)], "{title}");
+        assert_eq!(check_storable(&rota, true).unwrap_err().field, "titles");
+    }
+
+    // A team's calendar also has events that are about nobody.
+    check_storable(&import([("Taras", 0, 100), ("Szkolenie", 0, 100)]), false).unwrap();
+}
+
+#[test]
+fn meaning_of_a_pattern_applies_to_all_its_events_unless_they_are_out_of_office() {
+    let events = [
+        ("Dyżur: Olena", 0, 100),
+        ("Dyżur: Taras", 100, 200),
+        ("Dyżur: Taras\nX-MICROSOFT-CDO-BUSYSTATUS:OOF", 150, 200),
+        ("Olena - urlop", 20, 40),
+        ("Taras (holiday cover)", 20, 40),
+        ("Taras - szkolenie", 30, 60),
+    ];
+    let meanings = [
+        ("DYŻUR: name", TitleMeaning::Primary),
+        ("NAME - urlop", TitleMeaning::Absence),
+        ("NAME (holiday cover)", TitleMeaning::Backup),
+        ("NAME - szkolenie", TitleMeaning::Ignore),
+        ("NAME - not in this file", TitleMeaning::Primary),
+    ];
+
+    let rota = Team::new().import_with(DESK, events, &meanings);
+    check_storable(&rota, false).unwrap();
+    assert_eq!(hours_of(&rota, "Olena"), [(0, 20), (40, 100)]);
+    assert_eq!(hours_of(&rota, "Taras"), [(20, 40), (100, 150)]);
+    assert_eq!(rota.shifts[1].duty, Some(ShiftDuty::Backup));
 }
 
 #[test]
@@ -206,7 +275,7 @@ fn ambiguous_event_is_reported_and_cancels_no_shift() {
     assert_eq!(hours_of(&rota, "Olena"), [(0, 100)]);
     assert_warnings(
         &rota,
-        &[r#"line 7: "Olena (holiday cover)" could be a shift or an absence, so it is ignored"#],
+        &[r#"line 7: "Olena (holiday cover)" could be a shift or an absence; say"#],
     );
 }
 
@@ -302,8 +371,50 @@ fn second_schedule_does_not_remove_the_first_silently() {
 
     assert_warnings(
         &team.import(DESK, second),
-        &["no primary", "removes or shortens 2 of its shifts (Olena)"],
+        &[
+            "no primary",
+            "removes or shortens 2 of its shifts (Olena)",
+            "another schedule",
+        ],
     );
+}
+
+#[test]
+fn other_schedule_replaces_the_previous_import_only_on_request() {
+    let first = [
+        ("Olena", 0, 20),
+        ("Taras", 20, 40),
+        ("Backup: Taras", 0, 20),
+    ];
+    let cases: [(&[_], bool); 7] = [
+        (&[("Backup: Taras", 0, 20)], true),
+        (&[("Olena", 0, 20), ("Taras", 20, 40)], true),
+        (
+            &[
+                ("Taras", 0, 20),
+                ("Olena", 20, 40),
+                ("Backup: Taras", 0, 20),
+            ],
+            true,
+        ),
+        (&[("Olena", 40, 60), ("Backup: Taras", 40, 60)], true),
+        (&[("Olena", 0, 60), ("Backup: Taras", 0, 60)], false),
+        (&[("Taras", 0, 40), ("Backup: Olena", 0, 20)], false),
+        (&[("Olena", 0, 40), ("Taras sick", 0, 40)], false),
+    ];
+
+    for (second, is_other) in cases {
+        let mut team = Team::new();
+        team.import(DESK, first);
+
+        let rota = team.import(DESK, second.iter().copied());
+        assert_eq!(
+            check_storable(&rota, false).is_err(),
+            is_other,
+            "{second:?}"
+        );
+        check_storable(&rota, true).unwrap();
+    }
 }
 
 #[test]
