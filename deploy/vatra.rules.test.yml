@@ -218,15 +218,19 @@ tests:
           - {labels: '{alertname="VatraSubscribersDropped", severity="warning", instance="kyiv-1"}', value: 1}
       - {expr: *firing, eval_time: 100m, exp_samples: []}
 
-  - name: backups that have stopped fire VatraBackupOld after two days
+  - name: backups that have stopped or never started fire VatraBackupOld after two days
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x3000'}
       - {series: 'vatra_backup_timestamp_seconds{job="vatra", instance="kyiv-1"}', values: '60x3000'}
       - {series: 'vatra_backup_timestamp_seconds{job="vatra", instance="lviv-1"}', values: '60x1440 86460x1559'}
       - {series: 'vatra_backup_timestamp_seconds{job="vatra", instance="odesa-1"}', values: '0x3000'}
+      # This node is added on the second day.
+      - {series: 'vatra_backup_timestamp_seconds{job="vatra", instance="dnipro-1"}', values: '_x1440 0x1560'}
     promql_expr_test:
       - {expr: *firing, eval_time: 47h, exp_samples: []}
       - expr: *firing
         eval_time: 49h
-        exp_samples: [{labels: '{alertname="VatraBackupOld", severity="warning", instance="kyiv-1"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="VatraBackupOld", severity="warning", instance="kyiv-1"}', value: 1}
+          - {labels: '{alertname="VatraBackupOld", severity="warning", instance="odesa-1"}', value: 1}

@@ -155,10 +155,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps disconnecting or rejecting stream subscribers"
           description: "Check whether the SIEM or the duty desk's client has stalled. If there are too many subscribers, raise `limits.subscribers`."
-      # The metric is 0 on a node that has never been backed up, such as one that relies on file system snapshots.
+      # The metric is 0 on a node that has never been backed up. A new node has two days for its first backup.
       - alert: VatraBackupOld
-        expr: time() - (vatra_backup_timestamp_seconds > 0) > 2 * 86400
+        expr: >-
+          time() - vatra_backup_timestamp_seconds > 2 * 86400
+          and (vatra_backup_timestamp_seconds > 0 or last_over_time(vatra_backup_timestamp_seconds[1d] offset 2d))
         labels: {severity: warning}
         annotations:
-          summary: "The latest backup of {{ $labels.instance }} was made {{ $value | humanizeDuration }} ago"
-          description: "Run `systemctl status vatra-backup@NAME.timer vatra-backup@NAME.service` on its host to see why backups have stopped."
+          summary: "{{ $labels.instance }} has no backup from the last two days"
+          description: "Run `systemctl status vatra-backup@NAME.timer vatra-backup@NAME.service` on its host to see why it makes no backups."
