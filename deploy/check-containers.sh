@@ -135,7 +135,7 @@ check_day_two() {
   wait_until prints "After the rekey" in_container vilnius-2 alert list
   wait_until prints "^HEALTHY" in_container vilnius-2 status
   compose_node vilnius-1 down
-  vatra node revoke vilnius-1 --member lt-keys --dir "$directory"
+  vatra node revoke vilnius-1 --retired --member lt-keys --dir "$directory"
   check_sealed_alert_reaches "After the revocation" vilnius-2
 
   step "change a setting"

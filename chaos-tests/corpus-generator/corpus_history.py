@@ -656,7 +656,7 @@ class History:
             lt2.cli("bundle", "export", "revoked.bundle", "--for", "UA")
             lt2.stop()
             shutil.rmtree(lt2.dir)
-            lt.cli("node", "revoke", lt2.name, "--member", keys_of("LT"))
+            lt.cli("node", "revoke", lt2.name, "--stolen", "--member", keys_of("LT"))
 
     def former_members(self):
         ua, ee, lv = self.ua, self.ee, self.lv

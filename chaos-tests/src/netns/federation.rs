@@ -208,7 +208,7 @@ impl Federation {
             run,
             machine,
             &format!(
-                "charter revoke draft {} --dir nodes/{}",
+                "charter revoke draft {} --stolen --dir nodes/{}",
                 self.node_name(machine.index),
                 witness.name
             ),

@@ -483,7 +483,7 @@ fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()
 }
 
 #[test]
-fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
+fn pending_erasure_is_kept_for_a_retired_key_and_void_for_a_stolen_one() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = publish(&lab, UA, &["UA"])?;
     wait_for(&lab, LT, &id, true)?;
@@ -496,6 +496,24 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
     let statement = text(&log.context("no log of ua-1")?["statements"][0], "id");
 
     vatra(&lab, "charter new --dir @lt-1 --out @draft")?;
+    let revoke = "node revoke ua-1 --member @members/ua --dir @lt-1";
+    for undecided in [revoke, "charter revoke @draft ua-1 --dir @lt-1"] {
+        let refusal = lab.command(undecided)?.expect_code(2)?.stderr;
+        ensure!(refusal.contains("--retired or --stolen"), "{refusal}");
+    }
+    for (options, kept) in [
+        ("--stolen", 0),
+        ("--stolen --keep-statement all", 1),
+        ("--retired", 1),
+    ] {
+        let plan = vatra(&lab, &format!("{revoke} {options} --dry-run --json"))?.json()?;
+        assert_eq!(
+            plan["statements"].as_array().map(Vec::len),
+            Some(kept),
+            "{options}"
+        );
+    }
+
     let kept = vatra(
         &lab,
         &format!("charter revoke @draft ua-1 --keep-statement {statement} --dir @lt-1"),
@@ -505,15 +523,14 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
         kept.contains(&format!("erasure {statement} by ua-1 of UA remains valid")),
         "{kept}"
     );
-    let voided = vatra(&lab, "charter revoke @draft ua-1 --dir @lt-1")?.stderr;
+    let voided = vatra(&lab, "charter revoke @draft ua-1 --stolen --dir @lt-1")?.stderr;
     ensure!(
         voided.contains(&format!("this draft voids erasure {statement}")),
         "{voided}"
     );
 
     // A second revocation does not void what the first one kept, unless that is requested.
-    let revoke = "node revoke ua-1 --member @members/ua --dir @lt-1";
-    vatra(&lab, &format!("{revoke} --keep-statement all"))?;
+    vatra(&lab, &format!("{revoke} --retired"))?;
     let repeated = vatra(&lab, revoke)
         .err()
         .context("the second revocation changed the cut")?;

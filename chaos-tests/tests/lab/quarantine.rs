@@ -240,7 +240,7 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
 }
 
 #[test]
-fn revocation_names_the_limit_that_retracts_withheld_entries() -> Result<()> {
+fn revocation_of_a_stolen_key_retracts_withheld_entries() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let genuine = lab.client(LT).publish(&alert("Genuine", "green"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
@@ -250,6 +250,9 @@ fn revocation_names_the_limit_that_retracts_withheld_entries() -> Result<()> {
     lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
 
     let revoke = format!("node revoke lt-1 --member {}", lab.keys_of("lt"));
+    let refusal = lab.cli(UA).run(revoke.split(' '))?.expect_code(2)?.stderr;
+    assert!(refusal.contains("--retired or --stolen"), "{refusal}");
+
     let warnings = lab.run(UA, &format!("{revoke} --dry-run"))?.stderr;
     let (_, limit) = warnings
         .lines()
@@ -259,12 +262,18 @@ fn revocation_names_the_limit_that_retracts_withheld_entries() -> Result<()> {
     // The signers of a new epoch get the same advice.
     let draft = lab.dir().join("draft").display().to_string();
     lab.run(UA, &format!("charter new --out {draft}"))?;
-    let review = lab.run(UA, &format!("charter revoke {draft} lt-1"))?.stderr;
+    let review = lab
+        .run(UA, &format!("charter revoke {draft} lt-1 --retired"))?
+        .stderr;
     assert!(review.contains(limit), "{review}");
 
-    // The operator may read the warning only after the key has been revoked.
-    lab.run(UA, &revoke)?;
-    let limited = lab.run(UA, &format!("{revoke} {limit}"))?.stderr;
+    // A limit answers the question too.
+    let preview = lab.run(UA, &format!("{revoke} {limit} --dry-run"))?.stderr;
+    assert!(!preview.contains("--retired"), "{preview}");
+
+    // The operator may learn of the theft only after the key has been revoked.
+    lab.run(UA, &format!("{revoke} --retired"))?;
+    let limited = lab.run(UA, &format!("{revoke} --stolen"))?.stderr;
     assert!(!limited.contains("WITHHELD"), "{limited}");
 
     lab.json(UA, "quarantine release lt-1")?;

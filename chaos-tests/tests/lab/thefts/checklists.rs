@@ -327,19 +327,7 @@ fn checklist_ends_the_theft_of_a_reading_node() -> Result<()> {
         !is_accepted(lab, ATTACKED, HONEST, "green")? && is_accepted(lab, LT, ATTACKED, "red")?
     );
 
-    // The command prints the option that retracts the withheld entries.
-    let revoke = format!("node revoke ua-2 --member {}", lab.keys_of("ua"));
-    let plan = lab.run(HONEST, &format!("{revoke} --dry-run"))?;
-    let plan = plan.stdout + &plan.stderr;
-    let limit = plan
-        .split("--keep ")
-        .skip(1)
-        .filter_map(|rest| rest.split([' ', '`', '\n']).next())
-        .find(|it| it.len() > 32);
-    site.run(
-        HONEST,
-        &format!("{revoke} --keep {}", limit.context(plan.clone())?),
-    )?;
+    site.run(HONEST, "node revoke ua-2 --stolen --member KEYS")?;
 
     let rekeyed = serde_json::from_str(&site.run(HONEST, "member rekey --json --member KEYS")?)?;
     site.wait("the new sealing key at LT", || {

@@ -52,12 +52,12 @@ pub(crate) struct RotateArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Use this command if a node's host or key was lost or stolen. --api or --dir must select another running node, \
+    after_help = "Use this command if a node is retired, or its host or key was lost or stolen. --api or --dir must select another running node, \
      which supplies the charter and the log heights, and receives the signed revocation. Entries of the revoked \
      node that it already stores remain valid, unless --keep \
      sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. \
-     Erasures and pruning checkpoints that are still in their grace period are void, unless --keep-statement names \
-     them. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
+     --retired or --stolen is required if the key has recent erasures or pruning checkpoints, or withheld \
+     entries. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
 )]
 pub(crate) struct RevokeArgs {
     #[command(flatten)]
@@ -219,6 +219,12 @@ pub(super) fn revoke(
 
     let api = target.connect()?;
     let (voided, mut warnings) = plan.impact(&api)?;
+    match plan.check_decided() {
+        Err(error) if args.dry_run => {
+            warnings.push(format!("this is the result of --retired: {error}"))
+        }
+        decided => decided?,
+    }
     warnings.extend(pause_warnings(&plan, &api));
     let mut summary = json!({
         "key": key,
@@ -269,6 +275,9 @@ pub(super) fn revoke(
         out.json(&summary)?;
     } else {
         out.line("the key is revoked on this node; the others accept it until the revocation reaches them")?;
+    }
+
+    if !out.is_json() && !args.node.retired {
         print::hint(&format!(
             "earlier entries signed with this key remain valid, including any written by an attacker: review \
                  them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \

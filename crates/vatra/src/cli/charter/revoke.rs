@@ -31,7 +31,7 @@ use crate::cli::target::Target;
 #[command(after_help = "\
 Entries of that key which the queried node already stores remain valid, unless --keep sets an earlier limit. Later entries \
 are retracted on every node that has the new epoch, regardless of when they arrived. Revocation is permanent: create a new \
-key for the host with `vatra node init`.
+key for the host with `vatra node init`. --retired or --stolen is required if the result depends on it.
 
 An alert's history (GET /api/v1/alerts/ID/history) shows the log and sequence number of each change.")]
 pub(crate) struct RevokeArgs {
@@ -46,6 +46,13 @@ pub(crate) struct RevokeArgs {
 pub(in crate::cli) struct RevokedNode {
     /// Node name, such as lt-2, or node key.
     node: String,
+    /// Nobody else has had the key. Keep its erasures and pruning checkpoints, and the entries that a quarantine withholds.
+    #[arg(long, conflicts_with = "stolen")]
+    pub(in crate::cli) retired: bool,
+    /// Somebody else may have the key. Void its erasures and pruning checkpoints that are still in their grace period, and
+    /// retract the entries that a quarantine withholds.
+    #[arg(long)]
+    stolen: bool,
     /// Keep a log valid only up to and including sequence number SEQ, on the branch that leads to it. LOG:none invalidates
     /// the whole log. LOG:all accepts the branches that have appeared since the log was ended.
     #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
@@ -62,6 +69,13 @@ impl RevokedNode {
     /// Returns whether `--keep LOG:all` was given.
     pub(in crate::cli) fn accepts_branches(&self) -> bool {
         self.keep.iter().any(|(_, keep)| *keep == Keep::AllBranches)
+    }
+
+    /// Returns whether `--keep` says where `log` ends.
+    fn limits(&self, log: LogId) -> bool {
+        self.keep
+            .iter()
+            .any(|(id, keep)| *id == log && *keep != Keep::AllBranches)
     }
 }
 
@@ -118,6 +132,17 @@ pub(in crate::cli) struct RevocationPlan {
     /// The members that may have further entries of the key.
     pub(in crate::cli) unconfirmed: UnconfirmedMembers,
     logs: Vec<PlannedLog>,
+    /// What depends on whether the key was stolen, if the operator has not said so. The plan keeps all of it.
+    undecided: Undecided,
+}
+
+/// What a retired key keeps, and a stolen one loses.
+#[derive(Default)]
+struct Undecided {
+    /// Number of erasures and pruning checkpoints in their grace period.
+    statements: usize,
+    /// Number of logs with entries that the quarantine withholds.
+    withheld_logs: usize,
 }
 
 /// What decides, besides the nodes that the queried node knows, which key a name selects.
@@ -140,6 +165,7 @@ struct PlannedLog {
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let plan = plan_revocation(&args.node, None, target)?;
+    plan.check_decided()?;
 
     // Any member can certify any key, so a certificate alone does not show signers whom a revocation affects. Limit
     // the revocation to the key's member, unless several members have certified the key.
@@ -200,7 +226,21 @@ pub(in crate::cli) fn plan_revocation(
     let mut plan = resolve_node(&api, &scope, &key.to_string())?;
     plan.unconfirmed = unconfirmed;
 
-    for (log, keep) in &args.keep {
+    let mut limits = args.keep.clone();
+    for planned in &plan.logs {
+        let log = planned.head.log;
+        if args.retired || args.limits(log) {
+            continue;
+        }
+
+        match limit_before_withheld(planned) {
+            Some(limit) if args.stolen => limits.push((log, limit)),
+            Some(_) => plan.undecided.withheld_logs += 1,
+            None => {}
+        }
+    }
+
+    for (log, keep) in &limits {
         let Some(entry) = plan
             .logs
             .iter_mut()
@@ -242,7 +282,7 @@ pub(in crate::cli) fn plan_revocation(
         let stored = stored_entries(&planned.head);
         let loses_branch = |seq| {
             let is_dropped = |pin: &PinnedEntry| !planned.kept.covers(seq, pin.hash);
-            args.keep
+            limits
                 .iter()
                 .any(|(log, keep)| *log == planned.head.log && *keep != Keep::AllBranches)
                 && stored.pins_at(seq).iter().any(is_dropped)
@@ -252,16 +292,40 @@ pub(in crate::cli) fn plan_revocation(
             let is_named = args
                 .keep_statement
                 .contains(&StatementSelector::One(statement.id));
-            if planned.kept.contains(statement.seq)
-                && (is_named || !loses_branch(statement.seq))
-                && is_statement_kept(args, statement, planned.head.ended.is_some())
-            {
+            if !planned.kept.contains(statement.seq) || (!is_named && loses_branch(statement.seq)) {
+                continue;
+            }
+
+            let is_kept = is_statement_kept(args, statement, planned.head.ended.is_some());
+            if is_kept.is_none() {
+                plan.undecided.statements += 1;
+            }
+            if is_kept != Some(false) {
                 cutoff.statements.insert(statement.id);
             }
         }
     }
 
     Ok(plan)
+}
+
+/// Returns the limit that retracts the withheld entries of a log, or `None` if it keeps none of them anyway.
+fn limit_before_withheld(planned: &PlannedLog) -> Option<Keep> {
+    let withheld = planned.head.withheld_from?;
+    if withheld.0 >= planned.kept.height() {
+        return None;
+    }
+
+    // The limit must be a stored entry, and the log may have a gap before the first withheld one.
+    let earlier = planned
+        .head
+        .ranges
+        .iter()
+        .filter(|range| range.first < withheld);
+    let last = earlier
+        .map(|range| range.last.min(Seq(withheld.0 - 1)))
+        .max();
+    Some(last.map_or(Keep::Nothing, Keep::UpTo))
 }
 
 /// Fails with a usage error if none of the logs in `plan` has the statement that `option` names.
@@ -284,27 +348,60 @@ fn check_statement_exists(
     )))
 }
 
-/// Returns whether a statement among the valid entries of a log remains valid after the revocation.
-fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended: bool) -> bool {
+/// Returns whether a statement among the valid entries of a log remains valid after the revocation, or `None` if that
+/// depends on whether the key was stolen, and the operator has not said so.
+fn is_statement_kept(
+    args: &RevokedNode,
+    statement: &LogStatement,
+    is_log_ended: bool,
+) -> Option<bool> {
     if args.void_statement.contains(&statement.id) {
-        return false;
+        return Some(false);
     }
 
     // The queried node cannot tell whether upgraded nodes have already deleted what such a statement erases.
     if statement.kind == StatementKind::Unknown {
-        return true;
+        return Some(true);
     }
 
-    // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
-    statement.deleted
-        || is_log_ended
-        || args.keep_statement.contains(&StatementSelector::All)
-        || args
-            .keep_statement
-            .contains(&StatementSelector::One(statement.id))
+    let is_selected = [StatementSelector::All, StatementSelector::One(statement.id)]
+        .iter()
+        .any(|selector| args.keep_statement.contains(selector));
+    if statement.deleted || is_log_ended || is_selected || args.retired {
+        return Some(true);
+    }
+
+    // Keeping a thief's erasure loses records, and voiding a genuine one discloses them again.
+    args.stolen.then_some(false)
 }
 
 impl RevocationPlan {
+    /// Fails with a usage error if the result depends on whether the key was stolen, and the operator has not said so.
+    pub(in crate::cli) fn check_decided(&self) -> anyhow::Result<()> {
+        let Undecided {
+            statements,
+            withheld_logs,
+        } = self.undecided;
+        let mut subjects = Vec::new();
+        if statements > 0 {
+            subjects.push(format!(
+                "erasures or pruning checkpoints in their grace period ({statements})"
+            ));
+        }
+        if withheld_logs > 0 {
+            subjects.push("entries that the quarantine withholds".to_owned());
+        }
+        if subjects.is_empty() {
+            return Ok(());
+        }
+
+        Err(usage(format!(
+            "--retired or --stolen is required, because the key has {}; --retired keeps them in effect, and is right \
+             if nobody else has had the key; --stolen undoes them",
+            subjects.join(" and ")
+        )))
+    }
+
     /// Returns the number of entries of the key that the queried node stores.
     pub(in crate::cli) fn stored_entries(&self) -> u64 {
         let counts = self
@@ -374,6 +471,10 @@ impl RevocationPlan {
 
         if !rows.is_empty() {
             out.table(&["statement", "kind", "verdict"], rows)?;
+        }
+
+        let mut statements = self.logs.iter().flat_map(|log| &log.head.statements);
+        if statements.any(|statement| !written.cutoff.statements.contains(&statement.id)) {
             print::hint(
                 "a void statement no longer hides its records; erase them again if it was genuine",
             );
@@ -465,6 +566,7 @@ fn resolve_node(api: &Api, scope: &Scope, node: &str) -> anyhow::Result<Revocati
         certificates,
         unconfirmed: UnconfirmedMembers::default(),
         logs: cutoffs,
+        undecided: Undecided::default(),
     })
 }
 
@@ -527,14 +629,16 @@ mod tests {
         };
         let mut args = RevokedNode {
             node: "lt-2".to_owned(),
+            retired: false,
+            stolen: true,
             keep: Vec::new(),
             keep_statement: Vec::new(),
             void_statement: Vec::new(),
         };
-        assert!(is_statement_kept(&args, &statement, false));
+        assert_eq!(is_statement_kept(&args, &statement, false), Some(true));
 
         args.void_statement.push(statement.id);
-        assert!(!is_statement_kept(&args, &statement, false));
+        assert_eq!(is_statement_kept(&args, &statement, false), Some(false));
     }
 
     #[test]
