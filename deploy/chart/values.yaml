@@ -16,6 +16,10 @@ nodes: 3
 # {kyiv-1: {certificate: glhEhmJV..., secret: kyiv-1-key}}.
 identities: {}
 
+# The public keys with which the member's root key opens the nodes' backups: `backup_recipient` from `vatra node show --json`,
+# or the line that `vatra member backup-recipient` writes.
+backupRecipient: ""
+
 # Names of existing Secrets. The chart creates none, because Helm would keep a copy of the keys in its history.
 secrets:
   # Required: charter.vatra, from which a node starts on an empty volume.

@@ -1,6 +1,7 @@
 //! Backup archives: the loss of a machine, what a restore keeps, and damaged, forged and foreign archives.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -68,13 +69,9 @@ fn backup_timestamp(site: &SiteLab) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()> {
-    if !has_programs(TOOLS) {
-        return Ok(());
-    }
+fn lost_machine_is_restored_from_one_file_and_the_root_key() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
     let receiver = Receiver::start()?;
-    let identity = add_recipient(&site.lab, 0)?;
     let siem = site.token(0, "siem", "subscriber", "red")?;
     site.add_sink(site.client(0), "soar", &receiver, "red")?;
     site.run(
@@ -88,8 +85,10 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
     fs::remove_dir_all(site.lab.node(0).dir())?;
     let after = site.client(1).publish(&alert("After", "red"))?.id;
 
-    expect_error(&site, 0, &restore, "--identity")?;
-    site.run(0, &format!("{restore} --identity {}", identity.display()))?;
+    expect_error(&site, 0, &restore, "--member")?;
+    let foreign = format!("{restore} --member {}", site.lab.keys_of("lt"));
+    expect_error(&site, 0, &foreign, "not encrypted to the root key")?;
+    site.run(0, &format!("{restore} --member KEYS"))?;
     site.lab.start(0)?;
     site.wait("both sealed alerts", || {
         Ok(siem.has_alert(&before)? && siem.has_alert(&after)?)
@@ -128,6 +127,91 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
             .all(|action| audit.contains(action)),
         "{audit}"
     );
+    Ok(())
+}
+
+#[test]
+fn root_key_and_its_identity_open_backups_with_either_kind_of_recipient() -> anyhow::Result<()> {
+    if !has_programs(TOOLS) {
+        return Ok(());
+    }
+    let site = SiteLab::start(2)?;
+    add_recipient(&site.lab, 1)?;
+
+    let dir = site.lab.dir().display();
+    site.lab
+        .command(&format!(
+            "member backup-identity --member @members/ua --out {dir}/root.identity"
+        ))?
+        .expect_code(0)?;
+    let identity = fs::metadata(site.lab.dir().join("root.identity"))?;
+    assert_eq!(identity.mode() & 0o777, 0o600);
+
+    for (node, name) in ["post-quantum", "classic"].into_iter().enumerate() {
+        site.back_up(node, name)?;
+        let verify = format!("node backup --verify --from {dir}/{name}");
+        for key in [
+            "--member @members/ua".to_owned(),
+            format!("--identity {dir}/root.identity"),
+        ] {
+            site.lab
+                .command(&format!("{verify} --dir {dir}/scratch {key}"))?
+                .expect_code(0)?;
+        }
+
+        // A stolen node must not open the backups of its sibling.
+        expect_error(&site, 1 - node, &verify, "not encrypted to this node's key")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn backup_recipient_counts_only_with_the_signature_of_the_current_root_key() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let recipient = site.path(0, "backup-recipient");
+    let dir = site.lab.dir().display().to_string();
+    let install = |site: &SiteLab, member: &str| {
+        fs::remove_file(&recipient)?;
+        let out = recipient.display();
+        site.lab
+            .command(&format!(
+                "member backup-recipient --member @members/{member} --out {out}"
+            ))?
+            .expect_code(0)
+    };
+
+    // Backs up the node, and returns the members whose root key opens the backup.
+    let readers = |site: &SiteLab, name: &str| {
+        let made = site.lab.run(0, &format!("node backup --to {dir}/{name}"))?;
+        let mut readers = Vec::new();
+        for member in ["ua", "lt"] {
+            let verify = format!(
+                "node backup --verify --from {dir}/{name} --dir {dir}/scratch --member @members/{member}"
+            );
+            if site.lab.command(&verify)?.code == Some(0) {
+                readers.push(member);
+            }
+        }
+
+        assert_eq!(
+            made.stderr.contains("root key cannot decrypt"),
+            readers.is_empty()
+        );
+        anyhow::Ok(readers)
+    };
+
+    install(&site, "lt")?;
+    ensure!(readers(&site, "foreign")?.is_empty());
+    install(&site, "ua")?;
+    assert_eq!(readers(&site, "installed")?, ["ua"]);
+
+    // Rotating the node's key is part of replacing a root key.
+    install(&site, "lt")?;
+    site.while_stopped(0, |site| {
+        site.run(0, "node rotate-key --force --member KEYS")
+            .map(drop)
+    })?;
+    assert_eq!(readers(&site, "rotated")?, ["ua"]);
     Ok(())
 }
 

@@ -293,6 +293,18 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
     countries.lab.start(second)?;
     let old = arrives(&countries, second, 0)?;
 
+    // The response has brought the recipient. A node without it makes backups that do not outlive its machine.
+    countries.run_ok("node backup --dir @ua-2 --to @ua-2.age")?;
+    countries
+        .run_ok("node backup --verify --from @ua-2.age --dir @scratch --member @safe/ua-keys")?;
+    let lacks_recipient = |countries: &Countries| {
+        let doctor = countries.lab.cli(second).run(["doctor", "--json"])?;
+        anyhow::Ok(doctor.stdout.contains("backup-recipient"))
+    };
+    ensure!(!lacks_recipient(&countries)?);
+    fs::remove_file(countries.path("ua-2/backup-recipient"))?;
+    ensure!(lacks_recipient(&countries)?);
+
     // A revocation that was requested before the node's last entry would retract that entry.
     countries.lab.node_mut(second).stop()?;
     countries.run_ok("node rotate-key --force --request @stale --dir @ua-2")?;
@@ -331,6 +343,7 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
     countries.lab.start(second)?;
     arrives(&countries, second, 0)?;
     ensure!(countries.lab.client(0).has_alert(&old)? && countries.lab.client(0).has_alert(&later)?);
+    ensure!(!lacks_recipient(&countries)?);
 
     countries.run_ok("member rekey --request @rekey --dir @ua-1")?;
     let key = text(&sign(&countries, "rekey")?, "sealing_key");

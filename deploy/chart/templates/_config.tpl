@@ -1,4 +1,4 @@
-{{/* The data of a ConfigMap with POD.toml, the node.toml of each pod. */}}
+{{/* The data of a ConfigMap with POD.toml, the node.toml of each pod, and with their backup-recipient. */}}
 {{- define "vatra.config" -}}
 {{- $values := .Values }}
 {{- $pods := include "vatra.pods" . | splitList " " }}
@@ -29,6 +29,9 @@
   "peer" $peers }}
 {{ $pod }}.toml: |
   {{- include "vatra.toml" (dict "prefix" "" "table" (mergeOverwrite (deepCopy $values.config) $own)) | trim | nindent 2 }}
+{{- end }}
+{{- with $values.backupRecipient }}
+backup-recipient: {{ quote . }}
 {{- end }}
 {{- end }}
 

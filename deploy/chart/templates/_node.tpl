@@ -33,6 +33,9 @@ volumeMounts:
   # All pods of a StatefulSet have the same volumes. Mounting a single file hides the keys of the other nodes.
   - {name: keys, subPathExpr: $(POD).key, mountPath: /srv/vatra/node/node.key, readOnly: true}
   - {name: config, subPathExpr: $(POD).toml, mountPath: /srv/vatra/node/node.toml, readOnly: true}
+  {{- if $values.backupRecipient }}
+  - {name: config, subPath: backup-recipient, mountPath: /srv/vatra/node/backup-recipient, readOnly: true}
+  {{- end }}
   # The kubelet updates only whole directories, from which the node loads these files without a restart.
   - {name: tokens, mountPath: /srv/vatra/node/tokens, readOnly: true}
   - {name: sealing, mountPath: /srv/vatra/node/sealing, readOnly: true}

@@ -1,4 +1,5 @@
-//! The age keys of backups (<https://age-encryption.org/v1>): those derived from the node's keys, and the operator's.
+//! The age keys of backups (<https://age-encryption.org/v1>): those derived from the node's keys and from the
+//! member's root key, and the operator's.
 
 #![expect(
     deprecated,
@@ -15,6 +16,7 @@ use vatra_protocol::Sha256;
 
 use super::keys::Key;
 use super::retired_keys::{local_secret, local_secrets};
+use super::root_recipient::{RootRecipient, root_secret};
 
 /// The recipients in `backup.recipients`. age cannot encrypt one file to both kinds.
 #[derive(Clone, Debug)]
@@ -55,35 +57,47 @@ impl BackupRecipients {
         Ok(())
     }
 
-    /// Returns whether only the node's own key can decrypt its backups.
+    /// Returns whether none is configured.
     pub fn is_empty(&self) -> bool {
         matches!(self, BackupRecipients::PostQuantum(list) if list.is_empty())
     }
 
-    /// Returns a writer that encrypts to these recipients and to the node `key`. Call `finish` on it at the end.
+    /// Returns a writer that encrypts to these recipients, to the node `key` and to `root`. Call `finish` on it at the end.
     ///
     /// # Errors
     /// Fails if the header cannot be written to `sink`.
-    pub fn encrypt<W: Write>(&self, key: &Key, sink: W) -> anyhow::Result<StreamWriter<W>> {
-        let recipients = self.with_node(key);
+    pub fn encrypt<W: Write>(
+        &self,
+        key: &Key,
+        root: Option<RootRecipient>,
+        sink: W,
+    ) -> anyhow::Result<StreamWriter<W>> {
+        let recipients = self.with_own(key, root);
         let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
         Ok(encryptor.wrap_output(sink)?)
     }
 
-    /// Returns these recipients, and one of the same kind for the node `key`.
-    fn with_node(&self, key: &Key) -> Vec<Box<dyn Recipient>> {
-        fn boxed<R: Recipient + Clone + 'static>(list: &[R], own: R) -> Vec<Box<dyn Recipient>> {
-            list.iter()
-                .cloned()
-                .chain([own])
-                .map(|recipient| Box::new(recipient) as _)
-                .collect()
+    /// Returns these recipients, and those of the same kind for the node `key` and for `root`.
+    fn with_own(&self, key: &Key, root: Option<RootRecipient>) -> Vec<Box<dyn Recipient>> {
+        fn boxed<R: Recipient + Clone + 'static>(
+            list: &[R],
+            node: R,
+            root: Option<R>,
+        ) -> Vec<Box<dyn Recipient>> {
+            let all = list.iter().cloned().chain([node]).chain(root);
+            all.map(|recipient| Box::new(recipient) as _).collect()
         }
 
         let (post_quantum, classic) = derive(&local_secret(key));
         match self {
-            BackupRecipients::PostQuantum(list) => boxed(list, post_quantum.to_public()),
-            BackupRecipients::Classic(list) => boxed(list, classic.to_public()),
+            BackupRecipients::PostQuantum(list) => boxed(
+                list,
+                post_quantum.to_public(),
+                root.map(|it| it.post_quantum),
+            ),
+            BackupRecipients::Classic(list) => {
+                boxed(list, classic.to_public(), root.map(|it| it.classic))
+            }
         }
     }
 }
@@ -95,13 +109,22 @@ pub struct BackupIdentities(Vec<Box<dyn Identity>>);
 impl BackupIdentities {
     /// Returns the identities of the node in `dir`, including those from before a key rotation.
     pub fn of_node(dir: &Path, key: &Key) -> BackupIdentities {
-        let mut identities: Vec<Box<dyn Identity>> = Vec::new();
+        let mut identities = BackupIdentities::default();
         for (_, secret) in &local_secrets(dir, key) {
-            let (post_quantum, classic) = derive(secret);
-            identities.push(Box::new(post_quantum));
-            identities.push(Box::new(classic));
+            identities.add_secret(secret);
         }
-        BackupIdentities(identities)
+        identities
+    }
+
+    /// Adds the identities of the member's `root` key.
+    pub fn add_root(&mut self, root: &Key) {
+        self.add_secret(&root_secret(root));
+    }
+
+    fn add_secret(&mut self, secret: &[u8; 32]) {
+        let (post_quantum, classic) = derive(secret);
+        self.0.push(Box::new(post_quantum));
+        self.0.push(Box::new(classic));
     }
 
     /// Adds the identities in the `content` of a file that `age-keygen` has written.
@@ -138,9 +161,19 @@ impl BackupIdentities {
     }
 }
 
-fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {
+/// Derives one identity of each kind from `secret`.
+pub(crate) fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {
     // The age crate constructs identities only from their text form.
-    let text = |prefix: &str| {
+    let [post_quantum, classic] = identity_texts(secret);
+    (
+        post_quantum.parse().expect("any seed is a valid identity"),
+        classic.parse().expect("any seed is a valid identity"),
+    )
+}
+
+/// Derives the post-quantum and the classic identity from `secret`, in their text form.
+pub(crate) fn identity_texts(secret: &[u8; 32]) -> [String; 2] {
+    ["AGE-SECRET-KEY-PQ-", "AGE-SECRET-KEY-"].map(|prefix| {
         let seed = Sha256::new()
             .chain_update("vatra backup v1 ")
             .chain_update(prefix)
@@ -148,12 +181,5 @@ fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {
             .finalize();
         bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(prefix), &seed)
             .expect("32 bytes fit a Bech32 string")
-    };
-
-    let post_quantum = text("AGE-SECRET-KEY-PQ-").parse();
-    let classic = text("AGE-SECRET-KEY-").parse();
-    (
-        post_quantum.expect("any seed is a valid identity"),
-        classic.expect("any seed is a valid identity"),
-    )
+    })
 }

@@ -16,6 +16,7 @@ use vatra_transport::DialAddress;
 
 use crate::keys::{Key, KeyKind, Purpose, write_new};
 pub use crate::ledger_file::mark_new_member;
+use crate::root_recipient::RootRecipient;
 use crate::{
     ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE,
     PeerDiscovery, decode_certificate, ledger_file, read_charter, read_file,
@@ -73,11 +74,13 @@ impl NodePlan {
             is_relay: self.relay_only,
         };
         let certificate = certificate.sign(&root.secret())?;
-        self.install(dir, &key, &certificate, now)
-            .map(|()| certificate)
+
+        self.install(dir, &key, &certificate, now)?;
+        RootRecipient::of(root).install(dir)?;
+        Ok(certificate)
     }
 
-    /// Like [`NodePlan::create`], for a `key` that has been certified already.
+    /// Like [`NodePlan::create`], for a `key` that has been certified already. Installs no backup recipient.
     pub fn install(
         &self,
         dir: &Path,

@@ -41,6 +41,8 @@ node_files! {
     KEY_FILE = "node.key", IfSameKey;
     /// The charter, unless `node.charter_file` names another file.
     CHARTER_FILE = "charter.vatra", IfMissing;
+    /// The public keys with which the member's root key opens the node's backups.
+    BACKUP_RECIPIENT_FILE = "backup-recipient", IfMissing;
     /// Hashes of the API tokens that `vatra token` has created.
     TOKENS_FILE = "tokens.toml", IfNeverRun;
     /// The site's ledger: sinks, sources, subscriptions, claims and token revocations.

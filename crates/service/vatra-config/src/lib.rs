@@ -22,6 +22,7 @@ pub mod privileges;
 mod reference;
 pub mod retired_keys;
 pub mod revocations;
+pub mod root_recipient;
 mod schema;
 pub mod sealing;
 mod secret_file;

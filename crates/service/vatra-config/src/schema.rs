@@ -473,8 +473,8 @@ pub(crate) struct RawSealing {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawBackup {
-    /// Public age keys to which backups are encrypted, in addition to the node's key. Either all or none of them must be
-    /// post-quantum keys (`age1pq1...`).
+    /// Public age keys to which backups are encrypted, in addition to the node's key and the member's root key. Either all
+    /// or none of them must be post-quantum keys (`age1pq1...`).
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub recipients: Vec<Spanned<String>>,

@@ -1,8 +1,8 @@
 //! Signing requests and their responses: the files with which a node uses a root key on another machine (ADR 0045).
 //!
-//! Neither file contains a secret. A response consists of a certificate and a charter, which the node verifies against
-//! the root key, so the medium that carries it need not be trusted. The operator authenticates a request by comparing
-//! its fingerprint on both machines.
+//! Neither file contains a secret. A response consists of a certificate, a backup recipient and a charter, which the
+//! node verifies against the root key, so the medium that carries it need not be trusted. The operator authenticates
+//! a request by comparing its fingerprint on both machines.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -74,6 +74,8 @@ pub struct NewNode {
 pub struct SigningResponse {
     /// The requested certificate, in base64.
     pub certificate: Option<String>,
+    /// The recipient of the certified node's backups, signed by the root key.
+    pub backup_recipient: Option<String>,
     /// The charter of the request, with the revocation or the new sealing key.
     pub signed_charter: EncodedCharter,
     /// The other nodes of a new node's site.

@@ -11,7 +11,9 @@ use serde_json::json;
 use vatra_api_types::routes::{EndRecovery, WriteSnapshot};
 use vatra_client::blocking::wait;
 use vatra_config::privileges::as_owner;
+use vatra_config::root_recipient::RootRecipient;
 use vatra_config::{NodeConfig, TOKENS_FILE, sealing};
+use vatra_founding::MemberKeys;
 use vatra_runtime::maintenance::{self, BackupArchive, Manifest, Restoration};
 use vatra_store::{OpenError, StoreLock};
 
@@ -24,7 +26,7 @@ use super::target::Target;
 #[derive(Debug, Args)]
 #[command(
     after_help = "The backup is one file with the store, configuration, keys, tokens, sinks, sources, inbox and audit log. It is \
-    encrypted with age to the node's key and to backup.recipients in node.toml."
+    encrypted with age to the node's key, to the member's root key and to backup.recipients in node.toml."
 )]
 pub(crate) struct BackupArgs {
     /// Node directory. The node may be running.
@@ -42,7 +44,10 @@ pub(crate) struct BackupArgs {
     /// Verify this existing backup instead of creating one.
     #[arg(long, value_name = "FILE", conflicts_with = "to", requires = "verify")]
     from: Option<PathBuf>,
-    /// File with an age identity that decrypts the backup, if --dir does not have the node's key.
+    /// Key directory of the member, whose root key decrypts the backup if --dir does not have the node's key.
+    #[arg(long, value_name = "DIR", requires = "from")]
+    member: Option<PathBuf>,
+    /// File with an age identity that decrypts the backup, in place of --member.
     #[arg(long, value_name = "FILE", requires = "from")]
     identity: Option<PathBuf>,
 }
@@ -59,7 +64,10 @@ pub(crate) struct RestoreArgs {
     /// Source: a backup made by `vatra node backup`, or a copy of the node directory or of its store.
     #[arg(long, value_name = "PATH")]
     from: PathBuf,
-    /// File with an age identity that decrypts the backup, if --dir does not have the node's key.
+    /// Key directory of the member, whose root key decrypts the backup if --dir does not have the node's key.
+    #[arg(long, value_name = "DIR")]
+    member: Option<PathBuf>,
+    /// File with an age identity that decrypts the backup, in place of --member.
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
 }
@@ -81,8 +89,10 @@ pub(crate) fn backup(
     let mut verified = None;
     let mut entries = None;
     if args.verify {
+        let keys = args.member.as_deref().map(MemberKeys::load).transpose()?;
         let backup = BackupArchive {
             file: &file,
+            root: keys.as_ref().map(|keys| &keys.root),
             identity: args.identity.as_deref(),
         };
         let (manifest, count) = with_progress("rows", |progress| {
@@ -172,10 +182,11 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
         maintenance::back_up(&config, &file, now)?
     };
 
-    if config.backup_recipients.is_empty() {
-        print::warning(
-            "only this node's key decrypts the backup; to survive the loss of this machine, set backup.recipients",
-        );
+    if let Err(reason) = RootRecipient::load(&config.dir, &config.charter, config.member) {
+        print::warning(&format!(
+            "the member's root key cannot decrypt the backup ({reason:#}); write that file with `vatra member \
+             backup-recipient`, and copy it to the node directory"
+        ));
     }
 
     if !config.is_relay_only && sealing::node_keys(&config.dir)?.is_empty() {
@@ -240,8 +251,10 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
             maintenance::restore_copy(&config, from, now, progress)
         })?
     } else {
+        let keys = args.member.as_deref().map(MemberKeys::load).transpose()?;
         let backup = BackupArchive {
             file: from,
+            root: keys.as_ref().map(|keys| &keys.root),
             identity: args.identity.as_deref(),
         };
         with_progress("steps", |progress| {

@@ -1,10 +1,12 @@
 //! `vatra member`: creates, rotates and protects a member's keys.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_config::keys::Purpose;
+use vatra_config::keys::{Purpose, write_new};
+use vatra_config::privileges::as_owner;
+use vatra_config::root_recipient::{RootRecipient, identity_file};
 use vatra_founding::{MemberKeys, passphrase};
 use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
@@ -23,6 +25,15 @@ pub(crate) enum MemberCommand {
     Rekey(RekeyArgs),
     /// Sign a request that a node has written with --request.
     Sign(SignArgs),
+    /// Write the public file with which a node encrypts its backups to the root key.
+    ///
+    /// A node gets this file when it is created, and when its key is rotated. If it lacks the file, copy it to the node
+    /// directory as backup-recipient.
+    BackupRecipient(ExportArgs),
+    /// Write a secret age identity that decrypts the backups of all of the member's nodes.
+    ///
+    /// Use it with `vatra node restore --identity` if the root key must stay offline, and delete it afterwards.
+    BackupIdentity(ExportArgs),
     /// Set, change or remove the passphrase of the root key.
     ///
     /// In scripts, set VATRA_PASSPHRASE_FILE and VATRA_NEW_PASSPHRASE_FILE to files that contain the current and new
@@ -54,6 +65,16 @@ pub(crate) struct NewArgs {
     out: PathBuf,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// Key directory of the member.
+    #[arg(long, value_name = "DIR")]
+    member: PathBuf,
+    /// File to write. An existing file is never overwritten.
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
 /// Runs a `vatra member` subcommand.
 pub(crate) fn run(
     command: &MemberCommand,
@@ -64,6 +85,14 @@ pub(crate) fn run(
         MemberCommand::New(args) => new(args, out),
         MemberCommand::Rekey(args) => sealing_keys::rekey(args, target, out),
         MemberCommand::Sign(args) => signing::sign(args, out),
+        MemberCommand::BackupRecipient(args) => {
+            let recipient = RootRecipient::of(&MemberKeys::load(&args.member)?.root);
+            export(&args.out, &format!("{recipient}\n"), 0o644, out)
+        }
+        MemberCommand::BackupIdentity(args) => {
+            let identity = identity_file(&MemberKeys::load(&args.member)?.root);
+            export(&args.out, &identity, 0o600, out)
+        }
         MemberCommand::Passphrase { member, remove } => {
             let keys = MemberKeys::load(member)?;
             let new_passphrase = if *remove {
@@ -83,6 +112,13 @@ pub(crate) fn run(
             Ok(Exit::Success)
         }
     }
+}
+
+/// Writes `text` to the new `file` with the permissions `mode`, and reports that.
+fn export(file: &Path, text: &str, mode: u32, out: &mut Printer) -> anyhow::Result<Exit> {
+    as_owner(file, || write_new(file, text.as_bytes(), mode))?;
+    out.json_or_line(&json!({"file": file}), &format!("wrote {}", file.display()))?;
+    Ok(Exit::Success)
 }
 
 fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {

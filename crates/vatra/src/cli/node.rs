@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use vatra_config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_config::keys::Purpose;
-use vatra_config::layout::SEALING_DIR;
+use vatra_config::layout::{BACKUP_RECIPIENT_FILE, SEALING_DIR};
 use vatra_config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
 use vatra_founding::node_register::{DEFAULT_SITE, NodeRegister};
 use vatra_founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
@@ -336,9 +336,11 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     if out.is_json() {
         let line = text.lines().last().unwrap_or_default();
         let key = identity.certificate.certificate().key;
+        let recipient = std::fs::read_to_string(args.dir.join(BACKUP_RECIPIENT_FILE)).ok();
         out.json(&json!({
             "node": identity.name, "member": identity.member, "site": identity.site, "key": key,
             "mesh": listen, "api": file.api_listen()?, "certificate": line,
+            "backup_recipient": recipient.as_deref().map(str::trim),
         }))?;
     } else {
         out.raw(text.as_bytes())?;

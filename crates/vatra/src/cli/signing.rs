@@ -14,6 +14,7 @@ use vatra_config::directory::{
 use vatra_config::keys::{Key, KeyKind, Purpose};
 use vatra_config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
 use vatra_config::privileges::as_owner;
+use vatra_config::root_recipient::RootRecipient;
 use vatra_config::{
     CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, charter_update, decode_certificate,
 };
@@ -187,7 +188,9 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         super::node::register_rotation(&args.member, certificate.clone());
     }
 
+    let recipient = certificate.is_some().then(|| RootRecipient::of(&keys.root));
     let response = SigningResponse {
+        backup_recipient: recipient.map(|recipient| recipient.to_string()),
         certificate: certificate.map(|signed| BASE64_STANDARD.encode(signed.encode())),
         signed_charter: EncodedCharter(charter),
         sibling,
@@ -479,6 +482,11 @@ fn accept_certificate(
         .0
         .admit(&certificate)
         .context("the member's root key has not signed the certificate")?;
+
+    if let Some(text) = &response.backup_recipient {
+        let recipient = RootRecipient::parse(text, &request.charter.0, request.member);
+        recipient.context("backup_recipient")?.install(dir)?;
+    }
 
     match wanted.new {
         Some(new) => create_node(

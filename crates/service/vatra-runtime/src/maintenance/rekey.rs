@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use vatra_config::directory::lock_files;
 use vatra_config::keys::{Key, KeyKind};
 use vatra_config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
+use vatra_config::root_recipient::RootRecipient;
 use vatra_config::{CONFIG_FILE, ConfigFile, NodeConfig, retired_keys};
 use vatra_core::boot::{new_incarnation_reason, restore_logs};
 use vatra_core::recovery::Recovery;
@@ -94,6 +95,8 @@ fn check_own_logs(config: &NodeConfig, reader: &Reader, remedy: &str) -> anyhow:
 }
 
 /// Generates and certifies a new key for a stopped node, and deletes the old key file.
+///
+/// Also installs the backup recipient of `root`, which may have replaced an earlier root key.
 pub fn replace_key(
     dir: &Path,
     config: &NodeConfig,
@@ -112,6 +115,8 @@ pub fn replace_key(
     };
     let certificate = certificate.sign(&root.secret())?;
     let is_routine = !config.charter.is_revoked(config.member, &previous.key);
+
+    RootRecipient::of(root).install(dir)?;
     install_key(dir, config, &key, &certificate, is_routine).map(|()| certificate)
 }
 

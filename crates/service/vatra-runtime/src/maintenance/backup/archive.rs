@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use vatra_config::NodeConfig;
 use vatra_config::backup_keys::BackupIdentities;
+use vatra_config::root_recipient::RootRecipient;
 use vatra_protocol::{MemberCode, NodeKey, Public, Sha256, WallMs};
 use vatra_store::create_private_dir;
 
@@ -105,9 +106,11 @@ pub(super) fn write(
         "the node has more than {FILES_MAX} files"
     );
 
+    // A backup that only the node's key opens is better than none. The doctor reports the missing recipient.
+    let root = RootRecipient::load(&config.dir, &config.charter, config.member).ok();
     let encrypted = config
         .backup_recipients
-        .encrypt(&config.key, BufWriter::new(sink))?;
+        .encrypt(&config.key, root, BufWriter::new(sink))?;
     let mut archive = tar::Builder::new(zstd::Encoder::new(encrypted, ZSTD_LEVEL)?);
     let mut append = |path: &Path, bytes: u64, content: &mut dyn Read| {
         let mut header = tar::Header::new_gnu();

@@ -39,7 +39,9 @@ const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 pub struct BackupArchive<'a> {
     /// Path of the archive.
     pub file: &'a Path,
-    /// File with an age identity for one of `backup.recipients`. Needed if the node directory has no node key.
+    /// The member's root key. This or `identity` is needed if the node directory has no node key.
+    pub root: Option<&'a Key>,
+    /// File with an age identity for one of the backup's recipients.
     pub identity: Option<&'a Path>,
 }
 
@@ -302,9 +304,13 @@ fn omitted_tokens(
 fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
     let BackupArchive {
         file: from,
+        root: root_key,
         identity,
     } = backup;
     let (mut identities, own_keys) = own_identities(dir)?;
+    if let Some(key) = root_key {
+        identities.add_root(key);
+    }
     if let Some(path) = identity {
         let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX))
             .with_context(|| display_path(path))?;
@@ -315,8 +321,8 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
 
     ensure!(
         !identities.is_empty(),
-        "{} has no node key with which to decrypt the backup; copy the key there as {KEY_FILE}, or pass the identity \
-         of one of the backup's recipients with --identity",
+        "{} has no node key with which to decrypt the backup; pass the member's key directory with --member, or the \
+         identity of one of the backup's recipients with --identity",
         dir.display()
     );
 
@@ -326,9 +332,14 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
     let place = |name: &Path| root.join(name);
     let check = || {
         let Some(manifest) = archive::extract(file, &identities, place)? else {
+            ensure!(
+                root_key.is_none(),
+                "it is not encrypted to the root key in --member; pass the keys that the member had at the time of the \
+                 backup, or one of its other recipients with --identity, or copy the node's key to --dir as {KEY_FILE}"
+            );
             bail!(
-                "it is not encrypted to this node's key; if it is a backup of this node, pass the identity of one of its \
-                 recipients with --identity; to add a node, use `vatra node init`"
+                "it is not encrypted to this node's key; if it is a backup of this node, pass the member's key directory \
+                 with --member, or one of its recipients with --identity; to add a node, use `vatra node init`"
             );
         };
 
