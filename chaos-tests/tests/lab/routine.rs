@@ -230,7 +230,7 @@ impl Federation {
     fn retire_first_node(&mut self) -> Result<()> {
         let retired = self.site.remove(0);
         let name = self.lab.node(retired).name().to_owned();
-        let revoke = format!("node revoke {name} --member @ua-keys");
+        let revoke = format!("node revoke {name} --retired --member @ua-keys");
         let pauses = |federation: &Federation| {
             let dry_run = federation.lab.arguments(&format!("{revoke} --dry-run"));
             let output = federation.lab.cli(federation.ua()).run(dry_run)?;
