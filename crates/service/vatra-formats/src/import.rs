@@ -231,6 +231,8 @@ pub struct Imported {
     pub omissions: Vec<String>,
     /// The values that an earlier version may have shared more widely than the source now allows.
     pub restricted: RestrictedValues,
+    /// The TLP level that the source itself gives the item. A missing label or an unknown marking is none.
+    pub level: Option<Tlp>,
 }
 
 /// The content of a successfully imported item.
@@ -288,6 +290,8 @@ pub struct ImportProblem {
     pub cause: ProblemCause,
     /// Suggested fix, naming the relevant option of `vatra alert import` if there is one.
     pub remedy: Option<String>,
+    /// See [`Imported::level`].
+    pub(crate) level: Option<Tlp>,
 }
 
 /// Category of an [`ImportProblem`].
@@ -319,6 +323,7 @@ impl ImportProblem {
             detail: detail.into(),
             cause: ProblemCause::Invalid,
             remedy: None,
+            level: None,
         }
     }
 
@@ -606,6 +611,7 @@ impl Imported {
             result,
             omissions: Vec::new(),
             restricted: RestrictedValues::default(),
+            level: None,
         }
     }
 
@@ -617,12 +623,12 @@ impl Imported {
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Imported {
-        let mut restricted = match &mut builder {
-            Ok(builder) => std::mem::take(&mut builder.withheld),
-            Err(_) => RestrictedValues::default(),
+        let (mut restricted, level) = match &mut builder {
+            Ok(builder) => (std::mem::take(&mut builder.withheld), builder.level),
+            Err(problem) => (RestrictedValues::default(), problem.level),
         };
 
-        match builder.and_then(|builder| builder.finish(defaults, skipped)) {
+        let imported = match builder.and_then(|builder| builder.finish(defaults, skipped)) {
             Ok((draft, omissions)) => {
                 restricted.remove_shared(&draft);
                 Imported {
@@ -632,7 +638,8 @@ impl Imported {
                 }
             }
             Err(problem) => Imported::new(location, external_id, None, Err(problem)),
-        }
+        };
+        Imported { level, ..imported }
     }
 
     /// Creates the result for an item that produced a draft or a problem.
@@ -644,6 +651,7 @@ impl Imported {
     ) -> Imported {
         let result = result.map(|draft| ImportedItem::Alert(Box::new(draft)));
         Imported {
+            level: result.as_ref().err().and_then(|problem| problem.level),
             location,
             external_id,
             source_modified,

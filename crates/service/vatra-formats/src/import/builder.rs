@@ -118,6 +118,8 @@ pub(crate) struct DraftBuilder {
     notes: String,
     /// The values of the parts that were omitted because of their label.
     pub(crate) withheld: RestrictedValues,
+    /// The TLP level that the source itself gives the item.
+    pub(crate) level: Option<Tlp>,
 }
 
 /// An indicator with its precedence for deduplication.
@@ -173,6 +175,7 @@ impl DraftBuilder {
             remarks: BTreeSet::new(),
             notes: String::new(),
             withheld: RestrictedValues::default(),
+            level: None,
         }
     }
 

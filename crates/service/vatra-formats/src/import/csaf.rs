@@ -228,6 +228,7 @@ impl<'a> Advisory<'a> {
             self.stated_severity(),
             decision.tlp,
         );
+        builder.level = decision.level;
 
         let title = self.title();
         let is_unaffected = !vulnerabilities.is_empty()

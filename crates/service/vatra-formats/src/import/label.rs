@@ -45,6 +45,8 @@ pub(crate) struct Decision {
     pub(crate) tlp: Tlp,
     /// Closing note for the body, if the label was assigned during the import.
     pub(crate) note: Option<String>,
+    /// See [`Label::level`].
+    pub(crate) level: Option<Tlp>,
 }
 
 impl Label {
@@ -108,6 +110,12 @@ impl Label {
             ),
             false => self.tlp.map(|tlp| self.raised(tlp)),
         }
+    }
+
+    /// Returns the TLP level that the source states, unless the operator replaces it. An assumed label is no level.
+    pub(crate) fn level(&self, defaults: &ImportDefaults) -> Option<Tlp> {
+        self.tlp
+            .filter(|tlp| *tlp <= OPEN_MAX || defaults.relabel_tlp.is_none())
     }
 
     fn raised(&self, tlp: Tlp) -> Tlp {
@@ -177,12 +185,17 @@ impl Label {
         field: &str,
         defaults: &ImportDefaults,
     ) -> Result<Decision, ImportProblem> {
+        let level = self.level(defaults);
         match (
             self.effective(),
             defaults.unlabelled_tlp.map(|tlp| self.raised(tlp)),
             defaults.relabel_tlp,
         ) {
-            (Some(tlp), _, _) if tlp <= OPEN_MAX => Ok(Decision { tlp, note: None }),
+            (Some(tlp), _, _) if tlp <= OPEN_MAX => Ok(Decision {
+                tlp,
+                note: None,
+                level,
+            }),
             (Some(_), _, Some(chosen)) => {
                 // The chosen label replaces only a label that is too strict. TLP:GREEN with an unrecognised marking
                 // stays TLP:GREEN.
@@ -198,10 +211,15 @@ impl Label {
                 Ok(Decision {
                     tlp,
                     note: Some(note),
+                    level,
                 })
             }
             (Some(tlp), _, None) if defaults.audience.is_some() && self.unknown.is_empty() => {
-                Ok(Decision { tlp, note: None })
+                Ok(Decision {
+                    tlp,
+                    note: None,
+                    level,
+                })
             }
             (None, None, _) if defaults.audience.is_some() => {
                 let note =
@@ -209,9 +227,13 @@ impl Label {
                 Ok(Decision {
                     tlp: Tlp::AmberStrict,
                     note: Some(note),
+                    level,
                 })
             }
-            (Some(_), _, None) => Err(self.rejection(field)),
+            (Some(_), _, None) => Err(ImportProblem {
+                level,
+                ..self.rejection(field)
+            }),
             (None, Some(tlp), _) => {
                 let note = format!(
                     "It had no label at its source; its importer chose TLP:{}.",
@@ -220,6 +242,7 @@ impl Label {
                 Ok(Decision {
                     tlp,
                     note: Some(note),
+                    level,
                 })
             }
             (None, None, _) => {

@@ -100,10 +100,10 @@ fn import_event(
 
     if !defaults.include_unpublished && event.is_unpublished() {
         // Attaching a stricter label unpublishes an event, whose earlier version may have been imported.
-        let label = match decide_label(event, &event.tags(), defaults) {
-            Ok((decision, _)) => decision.tlp,
-            Err(problem) if problem.cause == ProblemCause::Unlabelled => Tlp::Clear,
-            Err(_) => Tlp::Red,
+        let (label, level) = match decide_label(event, &event.tags(), defaults) {
+            Ok((decision, _)) => (decision.tlp, decision.level),
+            Err(problem) if problem.cause == ProblemCause::Unlabelled => (Tlp::Clear, None),
+            Err(problem) => (Tlp::Red, problem.level),
         };
         let problem = ImportProblem::new(
             "published",
@@ -113,6 +113,7 @@ fn import_event(
         .with_remedy(
             "publish the event in MISP, or use --include-unpublished if its author agrees",
         );
+        let problem = ImportProblem { level, ..problem };
         return Imported::new(location, external_id, event.modified(), Err(problem));
     }
     if event.tags().vatra_value("status") == Some("cancelled") {
@@ -173,6 +174,7 @@ fn build(
         .unwrap_or_else(|| severity(event));
     let kind = tags.kind.unwrap_or(AlertKind::Threat);
     let mut builder = DraftBuilder::new(external_id, kind, severity, decision.tlp);
+    builder.level = decision.level;
     builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
     count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
 
@@ -293,7 +295,7 @@ fn add_reports(
         let label = part_label(&report, defaults, skipped);
         if !admit(builder, &label, defaults) {
             let content = report.text("content").unwrap_or_default();
-            builder.withheld.add(&content, label.minimum());
+            builder.withheld.add(&content, &label);
             restricted += 1;
             continue;
         }
@@ -346,7 +348,7 @@ fn add_analyst_notes(
 
         let label = part_label(&remark, defaults, skipped);
         if !admit(builder, &label, defaults) {
-            builder.withheld.add(&text, label.minimum());
+            builder.withheld.add(&text, &label);
             omitted += 1;
             continue;
         }

@@ -13,6 +13,7 @@ use vatra_schema::observable::Observable;
 use vatra_schema::view::AlertView;
 
 use crate::identity;
+use crate::import::label::Label;
 use crate::import::text::single_line;
 
 /// Maximum number of fingerprints for one item. A STIX indicator has two: of its ID and of its value.
@@ -20,9 +21,14 @@ const VALUES_MAX: usize = 2 * INDICATORS_TOTAL_MAX;
 /// Number of characters of a value that are compared. An alert may have only the start of a long text.
 const VALUE_CHARS_MAX: usize = 250;
 
-/// The label of each restricted value of an item, by its fingerprint.
+/// The restricted values of an item, by their fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RestrictedValues(BTreeMap<u64, Tlp>);
+pub struct RestrictedValues {
+    /// The label under which each value must be handled.
+    labels: BTreeMap<u64, Tlp>,
+    /// The TLP level of those values for which the source states one above TLP:GREEN.
+    levels: BTreeMap<u64, Tlp>,
+}
 
 impl RestrictedValues {
     /// Reads the form that the API uses. Ignores malformed fingerprints, and those beyond the limit.
@@ -35,13 +41,25 @@ impl RestrictedValues {
             }
         }
 
-        RestrictedValues(values)
+        RestrictedValues {
+            labels: values,
+            ..RestrictedValues::default()
+        }
+    }
+
+    /// Returns only the values that are restricted by a TLP level, and not by a distribution or an unknown marking.
+    #[must_use]
+    pub fn with_level(&self) -> RestrictedValues {
+        RestrictedValues {
+            labels: self.levels.clone(),
+            levels: self.levels.clone(),
+        }
     }
 
     /// Returns the form that the API uses, in which the fingerprints are hexadecimal.
     #[must_use]
     pub fn encode(&self) -> BTreeMap<String, Tlp> {
-        self.0
+        self.labels
             .iter()
             .map(|(fingerprint, label)| (format!("{fingerprint:016x}"), *label))
             .collect()
@@ -49,7 +67,7 @@ impl RestrictedValues {
 
     /// Returns the fingerprints. That of a STIX indicator's ID equals its [`identity::fingerprint`].
     pub fn fingerprints(&self) -> impl Iterator<Item = u64> {
-        self.0.keys().copied()
+        self.labels.keys().copied()
     }
 
     /// Returns whether `alert`, whose parts are inlined, shows one of the values under a lower label than the source's.
@@ -64,13 +82,13 @@ impl RestrictedValues {
         };
 
         let shown = content.fingerprints();
-        self.0
+        self.labels
             .iter()
             .any(|(value, label)| alert.tlp < *label && shown.contains(value))
     }
 
     /// Adds a value, an ID or a text. The longest line stands for a text, because short ones recur in others.
-    pub(crate) fn add(&mut self, text: &str, label: Tlp) {
+    pub(crate) fn add(&mut self, text: &str, label: &Label) {
         let Some(line) = text.trim().lines().max_by_key(|line| line.len()) else {
             return;
         };
@@ -78,16 +96,18 @@ impl RestrictedValues {
         // An indicator is published in its normal form, and a text as it was written.
         let normalised = Observable::detect(line).map(|value| value.to_string());
         for form in normalised.as_deref().into_iter().chain([line]) {
-            if self.0.len() < VALUES_MAX {
-                let strictest = self.0.entry(fingerprint(form)).or_insert(label);
-                *strictest = label.max(*strictest);
+            if self.labels.len() < VALUES_MAX {
+                raise(&mut self.labels, form, label.minimum());
+                if let Some(level) = label.tlp.filter(|tlp| *tlp > Tlp::Green) {
+                    raise(&mut self.levels, form, level);
+                }
             }
         }
     }
 
     /// Removes the values that another part of the item still shares in `draft`.
     pub(crate) fn remove_shared(&mut self, draft: &AlertDraft) {
-        if self.0.is_empty() {
+        if self.labels.is_empty() {
             return;
         }
 
@@ -100,7 +120,8 @@ impl RestrictedValues {
         };
 
         let shared = content.fingerprints();
-        self.0.retain(|value, _| !shared.contains(value));
+        self.labels.retain(|value, _| !shared.contains(value));
+        self.levels.retain(|value, _| !shared.contains(value));
     }
 }
 
@@ -139,6 +160,11 @@ impl Content<'_> {
 
         values.into_iter().map(fingerprint).collect()
     }
+}
+
+fn raise(labels: &mut BTreeMap<u64, Tlp>, value: &str, label: Tlp) {
+    let strictest = labels.entry(fingerprint(value)).or_insert(label);
+    *strictest = label.max(*strictest);
 }
 
 fn fingerprint(value: &str) -> u64 {
@@ -247,9 +273,12 @@ mod tests {
     #[test]
     fn number_of_fingerprints_is_bounded() {
         let full = (0..VALUES_MAX as u64).map(|number| (number, Tlp::Red));
-        let mut values = RestrictedValues(full.collect());
+        let mut values = RestrictedValues {
+            labels: full.collect(),
+            ..RestrictedValues::default()
+        };
 
-        values.add("victim.example", Tlp::Red);
+        values.add("victim.example", &Label::from_tlp(Some(Tlp::Red)));
         assert_eq!(values.fingerprints().count(), VALUES_MAX);
     }
 }

@@ -189,12 +189,13 @@ impl Reader<'_> {
         let builder = self.bundle.read(members[0]).and_then(|first| {
             let label = self.bundle.label(members[0], &first);
             if !label.allows_inclusion(self.defaults) {
-                restriction = Some(label.minimum());
+                restriction = Some(label.clone());
             }
 
             let decision = label.decide("object_marking_refs", self.defaults)?;
             let mut builder =
                 DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
+            builder.level = decision.level;
             builder.set_title(
                 self.defaults
                     .file_name
@@ -219,7 +220,7 @@ impl Reader<'_> {
             for &index in members {
                 imported
                     .restricted
-                    .add(&self.bundle.objects[index].id, label);
+                    .add(&self.bundle.objects[index].id, &label);
             }
         }
 
@@ -257,6 +258,7 @@ impl Reader<'_> {
             severity(&object),
             decision.tlp,
         );
+        builder.level = decision.level;
         builder.set_title(&title(kind, &object));
         if let Some(note) = &decision.note {
             builder.add_note(note);

@@ -139,6 +139,7 @@ impl<'a> Lineage<'a> {
         timeline: impl Iterator<Item = &'a TimelineEntry>,
     ) -> Option<Lineage<'a>> {
         let (sender, first) = external_id
+            .trim_end_matches(crate::identity::RELISTED_SUFFIX)
             .split_once('|')
             .filter(|_| external_id.starts_with("cap:"))?;
         let messages = timeline.filter_map(Message::parse).collect();

@@ -222,7 +222,7 @@ impl AttributeMapper<'_> {
         });
 
         if !admit(self.builder, &label, self.defaults) {
-            self.builder.withheld.add(&value, label.minimum());
+            self.builder.withheld.add(&value, &label);
             self.restricted += 1;
             return;
         }

@@ -251,7 +251,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
 
         for value in values {
-            self.builder.withheld.add(&value, label.minimum());
+            self.builder.withheld.add(&value, label);
         }
     }
 
