@@ -617,29 +617,6 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 }
 
 #[test]
-fn list_with_another_label_or_audience_is_to_be_renamed() -> Result<()> {
-    let lab = Lab::first_running(&["UA", "LT", "PL"])?;
-    let server = Server::start()?;
-    server.put("/list", "45.13.1.7\n");
-
-    let url = format!("{}/list", server.url);
-    let options = "--format list --unlabelled-tlp";
-    add(&lab, "document", &url, &format!("{options} amber --to LT"))?;
-
-    for changed in ["green --to LT", "amber --to PL"] {
-        let status = add(&lab, "document", &url, &format!("{options} {changed}"))?;
-        let reason = text(&status["problems"][0], "reason");
-        assert!(reason.ends_with("cancel its alerts"), "{changed}: {status}");
-    }
-
-    let narrowed =
-        format!("source add document feed --url {url} {options} amber --to UA --replace");
-    let warning = lab.run(0, &narrowed)?.stderr;
-    assert!(warning.contains("cancel its alerts"), "{warning}");
-    Ok(())
-}
-
-#[test]
 fn document_postpones_its_source_only_once() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;

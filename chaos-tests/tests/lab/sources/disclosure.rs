@@ -11,7 +11,7 @@ fn warning_about_restricted_attribute_outlasts_the_next_version() -> Result<()> 
 
     for timestamp in [1_700_001_000, 1_700_002_000] {
         let mut version = event(1, timestamp, &["tlp:green"]);
-        version["Event"]["Attribute"][0]["Tag"] = json!(["tlp:red"]);
+        version["Event"]["Attribute"][0]["distribution"] = json!("0");
         serve_feed(&server, &[version]);
 
         let status = run(&lab, 0, 0)?.to_string();

@@ -19,6 +19,8 @@ use crate::local::{
     CallOptions, LocalError, LocalOp, LocalResult, WriteResult, Writes, encode_change,
 };
 use crate::sealing::ReadersCache;
+use crate::tombstones::Remains;
+use crate::upsert::Version;
 use crate::{NodeCore, Output};
 
 /// The token of the node's own publications, whose results nobody awaits. The tokens of clients start at 1.
@@ -374,7 +376,11 @@ impl NodeCore {
             return Ok(());
         }
 
-        let is_erasure = matches!(op, LocalOp::Erase { .. });
+        let remains = match op {
+            LocalOp::Erase { .. } => Some(Remains::Marks),
+            LocalOp::EraseRestricted { status, .. } => Some(Remains::Tombstone(status)),
+            _ => None,
+        };
         let is_response = matches!(op, LocalOp::Respond { .. });
         let outcome = match op {
             // An observer may resume its own deletions too.
@@ -406,14 +412,14 @@ impl NodeCore {
             }
             Outcome::Statements(written, statements) => {
                 self.calls.touched.insert(record);
-                let class = if is_erasure {
+                let class = if remains.is_some() {
                     self.class_of_restriction(snapshot, record)
                 } else {
                     Class::Priority
                 };
                 self.submit_statements(now, id, class, written, statements, effects);
-                if is_erasure {
-                    self.publish_erasure_remains(now, snapshot, record, effects);
+                if let Some(remains) = remains {
+                    self.publish_erasure_remains(now, snapshot, record, remains, effects);
                 }
             }
             Outcome::Unchanged(written) => self.calls.set_result(id, Ok(written)),
@@ -613,16 +619,40 @@ impl NodeCore {
         let (LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. }) = &op else {
             return Err(LocalError::NotFound(record));
         };
-        if self.backlog.erasure.own.contains(&record) {
-            return Err(LocalError::Erased(record));
-        }
+        let is_erased = self.backlog.erasure.own.contains(&record);
 
         // A record whose edits arrived before its create has an ID row, but no position.
-        let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
+        let id = snapshot.id(record)?;
+        let id = id.filter(|id| id.created > Position(0) && !is_erased);
         let view = match id {
             Some(_) => self.views().view(snapshot, record)?,
             None => None,
         };
+
+        if let LocalOp::Upsert {
+            parts,
+            class,
+            options: upsert,
+            ..
+        } = &op
+            && let Some(readdressed) =
+                self.find_readdressed(snapshot, record, create, view.as_ref())?
+        {
+            let version = Version {
+                create,
+                parts,
+                class: *class,
+                options: *upsert,
+            };
+            let outcome = self.forward_version(now.wall, snapshot, &readdressed, &version, options);
+            if let Some(outcome) = outcome? {
+                return Ok(outcome);
+            }
+        }
+
+        if is_erased {
+            return Err(LocalError::Erased(record));
+        }
         let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
         if !is_republished && let (Some(id), Some(view)) = (id, view) {
             return self.create_existing(now.wall, snapshot, op, id, &view, options);
@@ -674,6 +704,7 @@ impl NodeCore {
 
         match (op, view.as_alert()) {
             (LocalOp::Erase { reason, .. }, _) => self.erase(snapshot, &view, &reason),
+            (LocalOp::EraseRestricted { .. }, Some(_)) => self.erase_restricted(snapshot, &view),
             (LocalOp::Readdress { request, .. }, Some(alert)) => {
                 let is_dry_run = request.is_dry_run;
                 let outcome = self.readdress(now, snapshot, &loaded, alert, request, options)?;

@@ -37,6 +37,9 @@ const CHECK_INTERVAL: Backoff = Backoff {
     max_ms: 60_000,
 };
 
+/// Erasures for sources stop when this fraction of a node's limit is used, because personal data needs the rest.
+const RESTRICTED_SHARE_DIVISOR: usize = 4;
+
 #[derive(Default)]
 pub(crate) struct ErasureState {
     /// Records named in this member's erase statements.
@@ -115,6 +118,22 @@ impl NodeCore {
         };
 
         Ok(Outcome::Statements(written, named.encode(reason)))
+    }
+
+    /// Like [`NodeCore::erase`], for an alert that its source has restricted.
+    pub(crate) fn erase_restricted(
+        &self,
+        snapshot: &Snapshot,
+        view: &View,
+    ) -> Result<Outcome, LocalError> {
+        let named = self.changes_of_own_record(snapshot, view)?;
+        let ledger = self.replica.removals();
+        let (used, allowed) = ledger.erased_usage(self.me.member, self.me.key);
+        if used + named.len() > allowed / RESTRICTED_SHARE_DIVISOR {
+            return Err(LocalError::TooManyErased);
+        }
+
+        self.erase(snapshot, view, "Restricted by its source")
     }
 
     /// Returns the changes that the owner names when it erases a record and its parts.

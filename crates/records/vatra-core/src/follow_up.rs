@@ -65,6 +65,8 @@ pub(crate) enum Progress {
     Watching,
     /// Changes have been queued for signing.
     Queued,
+    /// Changes will be due after some time.
+    Postponed,
     /// Nothing will ever be due at this node.
     Obsolete,
 }
@@ -124,7 +126,7 @@ impl NodeCore {
             };
             match progress {
                 Ok(Progress::Watching) => {}
-                Ok(Progress::Queued) => must_retry = true,
+                Ok(Progress::Queued | Progress::Postponed) => must_retry = true,
                 Ok(Progress::Obsolete) => commit.index.push((item.key(), None)),
                 Err(error) => {
                     tracing::warn!(?item, %error, "failed to write a follow-up change; retrying");

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_protocol::limits::SECTION_HISTORY_MAX;
 use vatra_record::{IndicatorMerge, LocalEdits, Record};
 use vatra_schema::Change;
-use vatra_schema::alert_elements::{Indicator, read_element};
+use vatra_schema::alert_elements::{Indicator, read_element, write_element};
 use vatra_schema::change::{Op, Value};
 use vatra_schema::draft::{Placement, SetPatch, patch_indicators};
 use vatra_schema::view::AlertView;
@@ -14,6 +14,7 @@ use vatra_store::Snapshot;
 
 use crate::NodeCore;
 use crate::local::LocalError;
+use crate::readdress::CopyFilter;
 
 /// The set that holds the indicators of an alert or a part.
 const INDICATORS: &str = "indicators";
@@ -33,6 +34,16 @@ pub(crate) struct IndicatorChanges {
     pub(crate) kept_field: Option<String>,
 }
 
+/// The indicators of a new source state.
+pub(crate) struct SourceIndicators<'a> {
+    /// The create ops of that state.
+    pub(crate) ops: Vec<&'a Op>,
+    /// Whether the indicators that `ops` omit are kept.
+    pub(crate) is_partial: bool,
+    /// Present if the alert is a readdressed copy.
+    pub(crate) filter: Option<&'a mut CopyFilter>,
+}
+
 /// Returns whether an op on an alert's core section affects its indicators.
 pub(crate) fn is_indicator_op(op: &Op) -> bool {
     matches!(op, Op::Add { set, .. } | Op::Remove { set, .. } if INDICATOR_SETS.contains(&set.as_str()))
@@ -50,17 +61,20 @@ pub(crate) fn placement(record: &Record) -> Placement {
 impl NodeCore {
     /// Returns the changes that give `alert` the source's indicators, except for those that people have edited.
     ///
-    /// `new_ops` are the create ops of the new source state. If `is_partial` is set, indicators that they omit are not
-    /// removed. The ops for the core section are appended to `core`, which has those for the other fields.
-    pub(crate) fn merge_indicators<'a>(
+    /// The ops for the core section are appended to `core`, which has those for the other fields.
+    pub(crate) fn merge_indicators(
         &self,
         snapshot: &Snapshot,
         record: &Record,
         alert: &AlertView,
-        new_ops: impl IntoIterator<Item = &'a Op>,
-        is_partial: bool,
+        source: SourceIndicators<'_>,
         core: &mut Vec<Op>,
     ) -> Result<IndicatorChanges, LocalError> {
+        let SourceIndicators {
+            ops,
+            is_partial,
+            mut filter,
+        } = source;
         let parts = self.views().stored_parts(snapshot, alert)?;
         let is_newer = alert.newer_than_node || parts.iter().any(|part| part.view.newer_than_node);
 
@@ -83,6 +97,11 @@ impl NodeCore {
 
         let mut changes = IndicatorChanges::default();
         let mut takes_source = |iid: &str, present: Option<&Indicator>, new: Option<&Indicator>| {
+            // A person has created the parts of a copy, so `edits` would keep all their indicators.
+            if let Some(filter) = &mut filter {
+                return !is_newer && filter.admits(&indicator_op(iid, new));
+            }
+
             let merge = edits.merge(iid, present, new);
             if merge == IndicatorMerge::Conflict && present != new {
                 changes.kept_field = Some(INDICATORS.to_owned());
@@ -91,7 +110,7 @@ impl NodeCore {
         };
 
         let mut add = Vec::new();
-        for new in new_ops.into_iter().filter_map(added_indicator) {
+        for new in ops.into_iter().filter_map(added_indicator) {
             let present = current.remove(&*new.iid);
 
             // Adding an indicator again removes its other copies, which count towards the limit of the alert.
@@ -122,6 +141,19 @@ impl NodeCore {
         )
         .map_err(LocalError::Invalid)?;
         Ok(changes)
+    }
+}
+
+/// Returns the op that gives the indicator `iid` its `new` version, or removes it.
+fn indicator_op(iid: &str, new: Option<&Indicator>) -> Op {
+    let (set, key) = (INDICATORS.to_owned(), iid.to_owned());
+    match new {
+        Some(indicator) => Op::Add {
+            set,
+            key,
+            value: Value::Text(write_element(indicator)),
+        },
+        None => Op::Remove { set, key },
     }
 }
 

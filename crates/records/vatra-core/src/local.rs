@@ -115,6 +115,13 @@ pub enum LocalOp {
     },
     /// Erases the record's contents on all nodes.
     Erase { record: RecordId, reason: String },
+    /// Erases an alert that its source has restricted, within a share of the limit of erased changes. Unlike
+    /// [`LocalOp::Erase`], it does not bar the alert's items under other external IDs.
+    EraseRestricted {
+        record: RecordId,
+        /// The status of its tombstone: `superseded` if another alert may take its place, and otherwise `cancelled`.
+        status: AlertStatus,
+    },
     /// Ends the grace period of the erase `statements` of a record, with a signature by the member's root key.
     DeleteNow {
         record: RecordId,
@@ -179,7 +186,8 @@ pub struct WriteResult {
     /// Whether the operation created the record.
     pub created: bool,
     /// Fields in which not all content was taken over. For an upsert, they kept their value although the source changed
-    /// them. For a readdress, other members' text in them stays with the original.
+    /// them, and [`WITHHELD`](crate::WITHHELD) is among them if the readers of a copy are the reason. For a readdress,
+    /// other members' text in them stays with the original.
     pub kept_fields: Vec<String>,
     /// Audience members that cannot decrypt the change.
     pub without_key: Vec<MemberCode>,
@@ -324,6 +332,8 @@ pub struct UpsertOptions {
     pub takes_over: bool,
     /// Whether an ending at the source is recorded even if a person has already ended the alert.
     pub records_ending: bool,
+    /// Whether the timeline only names the messages of a warning, so that any reader of a readdressed copy may have it.
+    pub has_message_timeline: bool,
     /// An alert whose last edit precedes this time gets a new one even if nothing has changed. Indicators without dates
     /// age from that edit.
     pub refresh_before: Option<WallMs>,
@@ -348,6 +358,7 @@ impl LocalOp {
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
             | LocalOp::Erase { record, .. }
+            | LocalOp::EraseRestricted { record, .. }
             | LocalOp::DeleteNow { record, .. } => *record,
             LocalOp::ConfirmDeletions => RecordId([0; 16]),
         }
@@ -372,7 +383,8 @@ impl LocalOp {
             LocalOp::PatchAlert { .. }
             | LocalOp::Readdress { .. }
             | LocalOp::Respond { .. }
-            | LocalOp::Erase { .. } => true,
+            | LocalOp::Erase { .. }
+            | LocalOp::EraseRestricted { .. } => true,
             LocalOp::PatchContact { patch, .. } => !patch.tlp.is_keep(),
             LocalOp::Attach { .. } | LocalOp::DeleteNow { .. } | LocalOp::ConfirmDeletions => false,
         }

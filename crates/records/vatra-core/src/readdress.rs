@@ -4,7 +4,10 @@
 
 mod authorship;
 mod endings;
+mod forwarding;
+mod history;
 mod labels;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -20,8 +23,12 @@ use vatra_schema::{Change, SectionId, record_id};
 use vatra_store::Snapshot;
 
 use self::authorship::OwnContent;
+pub(crate) use self::forwarding::CopyFilter;
+pub use self::forwarding::WITHHELD;
+pub use self::history::ImportHistory;
 pub use self::labels::laxer_versions_of;
 use self::labels::{originals_of, raised_label};
+pub use self::versions::{current_copies, earlier_versions, later_versions};
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::local::{CallOptions, LocalError, Writes, check_open, patch_writes};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use vatra_projection::views::tombstones::defeating;
-use vatra_protocol::{Class, RecordId};
+use vatra_protocol::{Audience, Class, RecordId};
 use vatra_replica::{Effect, Now};
+use vatra_schema::alert_elements::SourceState;
 use vatra_schema::change::{Create, IdSeed, Tombstone};
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::foreign::{self, ForeignFormats};
@@ -19,6 +20,15 @@ use crate::local::LocalError;
 
 /// Number of tombstones in one publication. It fits the reserve that local writes leave of the smallest quota.
 const PUBLICATION_CHANGES: usize = 32;
+
+/// What an erasure leaves to keep an imported alert from returning.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Remains {
+    /// A tombstone, and marks that bar the alert's items for every audience.
+    Marks,
+    /// Only a tombstone with this status.
+    Tombstone(AlertStatus),
+}
 
 fn is_defeated(view: &View) -> bool {
     view.as_alert()
@@ -90,8 +100,18 @@ impl NodeCore {
         }
     }
 
+    /// Returns the audiences other than that of `create` for which this member may have published the same item.
+    pub(crate) fn other_audiences(&self, create: &Create) -> Vec<Option<Audience>> {
+        let used = self.views().origins.keys.own_audiences().into_iter();
+        let real = used.filter(|audience| audience.exercise().is_none());
+        let all = real.map(Some).chain([None]);
+        all.filter(|audience| *audience != create.audience)
+            .collect()
+    }
+
     /// Checks that the item of `create` was not erased under another ID, and has not ended among fewer readers.
     ///
+    /// A person may import a file again for fewer readers, but a polled item that was pruned stays ended for all.
     /// The ID of a record depends on its audience and its writers, so its own tombstone does not cover these cases.
     fn check_other_audiences(
         &self,
@@ -115,15 +135,18 @@ impl NodeCore {
             return Ok(());
         }
 
-        for audience in views.origins.keys.own_audiences() {
-            if audience.exercise().is_some() || !audience.is_widened_by(create.audience.as_ref()) {
+        let is_polled = SourceState::in_ops(&create.ops).is_some_and(|it| it.source.is_some());
+        for audience in self.other_audiences(create) {
+            let is_narrower = audience
+                .as_ref()
+                .is_some_and(|it| it.is_widened_by(create.audience.as_ref()));
+            if !is_narrower && !is_polled {
                 continue;
             }
 
-            let other =
-                foreign::alert_id(member, external_id, create.writers.clone(), Some(audience));
+            let other = foreign::alert_id(member, external_id, create.writers.clone(), audience);
             let status = match views.view(snapshot, other)? {
-                Some(view) => Some(view.summary().status),
+                Some(view) => is_narrower.then(|| view.summary().status),
                 None => views
                     .tombstones(snapshot, other, member)?
                     .first()
@@ -145,11 +168,17 @@ impl NodeCore {
         now: Now,
         snapshot: &Snapshot,
         record: RecordId,
+        remains: Remains,
         effects: &mut Vec<Effect>,
     ) {
+        let status = match remains {
+            Remains::Marks => AlertStatus::Cancelled,
+            Remains::Tombstone(status) => status,
+        };
+
         let mut further_marks = Vec::new();
         let publication = self
-            .erasure_tombstone(snapshot, record)
+            .erasure_tombstone(snapshot, record, status)
             .and_then(|tombstone| {
                 let mut changes = Vec::from_iter(tombstone.map(Change::Tombstone));
                 let views = self.views();
@@ -163,7 +192,8 @@ impl NodeCore {
                             .map(Change::Withdrawal),
                     );
                 }
-                if let Some(View::Alert(alert)) = views.whole_view(snapshot, record)?
+                if remains == Remains::Marks
+                    && let Some(View::Alert(alert)) = views.whole_view(snapshot, record)?
                     && alert.exercise.is_none()
                 {
                     let mut marks = erasure_marks(self.views().formats, &alert);
@@ -193,6 +223,7 @@ impl NodeCore {
         &self,
         snapshot: &Snapshot,
         record: RecordId,
+        status: AlertStatus,
     ) -> Result<Option<Tombstone>, LocalError> {
         let views = self.views();
         let Some(id) = snapshot.id(record)? else {
@@ -211,7 +242,7 @@ impl NodeCore {
                 let erased = Some(entry.change_id(row.change_index));
                 Some(Tombstone {
                     record,
-                    status: AlertStatus::Cancelled,
+                    status,
                     erased,
                     is_newer: false,
                     audience: create.audience,
@@ -251,7 +282,9 @@ impl NodeCore {
 
     /// Tells subscribers if a tombstone has changed the status of `record`, and erases it again if it was erased before.
     ///
-    /// Only the signer of the tombstone erases, because another key's erasure would outlive a revocation of that signer.
+    /// Edits that people have made since do not save the record, because it has the erased content. The signer of the
+    /// tombstone erases at once. The owner's other nodes wait for the grace period, because their erasure would outlive
+    /// a revocation of that signer.
     pub(crate) fn review_tombstone(
         &mut self,
         now: Now,
@@ -271,18 +304,28 @@ impl NodeCore {
         }
 
         let views = self.views();
-        let Some(view) = views.view(snapshot, record)?.filter(is_defeated) else {
+        let member = self.me.member;
+        let view = views.view(snapshot, record)?;
+        let Some(view) = view.filter(|view| view.owner() == member) else {
             return Ok(Progress::Obsolete);
         };
 
-        let tombstones = views.tombstones(snapshot, record, view.owner())?;
-        let own = tombstones
-            .iter()
-            .filter(|(_, entry)| entry.origin.node == self.me.key)
-            .map(|(tombstone, _)| tombstone);
+        // A tombstone has no effect while the create that it names is visible, as it is after an erasure was undone.
         let loaded = views.record(snapshot, record)?;
-        if defeating(own, loaded.as_ref()).is_none_or(|tombstone| tombstone.erased.is_none()) {
+        let is_gone = |create| loaded.as_ref().is_some_and(|it| !it.has_change(&create));
+        let mut tombstones = views.tombstones(snapshot, record, member)?;
+        tombstones.retain(|(tombstone, _)| tombstone.erased.is_some_and(is_gone));
+        if tombstones.is_empty() {
             return Ok(Progress::Obsolete);
+        }
+
+        let mut signers = tombstones.iter().map(|(_, entry)| entry.origin.node);
+        if !signers.any(|signer| signer == self.me.key) {
+            let grace_ms = self.replica.trust().charter().current().grace_ms();
+            let arrival = views.tombstone_arrival(snapshot, record, member)?;
+            if arrival.is_none_or(|at| now.wall < at.plus(grace_ms)) {
+                return Ok(Progress::Postponed);
+            }
         }
 
         if let Outcome::Statements(_, statements) = self.erase(snapshot, &view, "")? {

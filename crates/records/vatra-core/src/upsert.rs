@@ -1,5 +1,6 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use vatra_protocol::{Class, FieldError, Position, WallMs};
@@ -15,14 +16,25 @@ use vatra_store::{IdRow, Snapshot};
 
 use crate::NodeCore;
 use crate::calls::Outcome;
-use crate::indicators::{INDICATOR_SETS, is_indicator_op, placement};
+use crate::indicators::{INDICATOR_SETS, SourceIndicators, is_indicator_op, placement};
 use crate::local::{
     CallOptions, LocalError, LocalOp, UpsertOptions, Writes, check_open, check_source,
     check_writer, edit,
 };
+use crate::readdress::CopyFilter;
 
 /// Number of source states that an alert keeps, in order to recognise a stale version with the same date.
 const SOURCE_STATES_MAX: usize = 32;
+
+/// A version of an item, as its source delivers it.
+#[derive(Clone, Copy)]
+pub(crate) struct Version<'a> {
+    pub(crate) create: &'a Create,
+    /// Parts for the indicators that do not fit in `create`.
+    pub(crate) parts: &'a [Create],
+    pub(crate) class: Class,
+    pub(crate) options: UpsertOptions,
+}
 
 impl NodeCore {
     /// Evaluates a create or upsert operation whose record already exists.
@@ -55,9 +67,13 @@ impl NodeCore {
                 },
                 View::Alert(alert),
             ) => {
-                let writes =
-                    self.update_from_source(snapshot, alert, *create, &parts, class, options)?;
-                let Some(writes) = writes else {
+                let version = Version {
+                    create: &create,
+                    parts: &parts,
+                    class,
+                    options,
+                };
+                let Some(writes) = self.update_from_source(snapshot, alert, &version, None)? else {
                     let written = self.existing_write(snapshot, record, id.latest)?;
                     return Ok(Outcome::Unchanged(written));
                 };
@@ -116,17 +132,22 @@ impl NodeCore {
         Ok(first_label.is_some_and(|label| label <= client.clearance))
     }
 
-    /// Returns the changes that bring `alert` to the source's version in `create` and `parts`, or `None` if that version
-    /// is outdated or changes nothing.
-    fn update_from_source(
+    /// Returns the changes that bring `alert` to the source's `version`, or `None` if that is outdated or changes nothing.
+    ///
+    /// A readdressed copy takes only the changes that its `filter` admits.
+    pub(crate) fn update_from_source(
         &self,
         snapshot: &Snapshot,
         alert: &AlertView,
-        create: Create,
-        parts: &[Create],
-        class: Class,
-        options: UpsertOptions,
+        version: &Version<'_>,
+        filter: Option<&mut CopyFilter>,
     ) -> Result<Option<Writes>, LocalError> {
+        let Version {
+            create,
+            parts,
+            class,
+            options,
+        } = *version;
         let Some(state) = SourceState::in_ops(&create.ops) else {
             return Ok(None);
         };
@@ -163,7 +184,7 @@ impl NodeCore {
             .record(snapshot, alert.id)?
             .ok_or(LocalError::NotFound(alert.id))?;
         if check_open(alert).is_err() {
-            return self.update_ended(&loaded, alert, &create, state, options);
+            return self.update_ended(&loaded, alert, create, state, options);
         }
 
         // The kind of an alert never changes, so the check of the draft does not cover this.
@@ -177,8 +198,7 @@ impl NodeCore {
             )));
         }
 
-        let (mut changes, parts) =
-            self.merge_version(snapshot, &loaded, alert, create, parts, options)?;
+        let (mut changes, parts) = self.merge_version(snapshot, &loaded, alert, version, filter)?;
         if is_repeat {
             changes.ops.retain(is_indicator_op);
             changes.kept.clear();
@@ -226,55 +246,60 @@ impl NodeCore {
         }))
     }
 
-    /// Merges the source's version in `create` and `parts` into an alert. Returns the changes to its core and its parts.
+    /// Merges the source's `version` into an alert. Returns the changes to its core and its parts.
     fn merge_version(
         &self,
         snapshot: &Snapshot,
         record: &Record,
         alert: &AlertView,
-        mut create: Create,
-        parts: &[Create],
-        options: UpsertOptions,
+        version: &Version<'_>,
+        mut filter: Option<&mut CopyFilter>,
     ) -> Result<(SourceChanges, Vec<Change>), LocalError> {
-        let is_partial = options.is_partial;
-        if is_partial {
-            self.views().formats.merge_partial(&mut create.ops, alert);
+        let options = version.options;
+        let mut ops = Cow::Borrowed(&version.create.ops);
+        if options.is_partial {
+            self.views().formats.merge_partial(ops.to_mut(), alert);
         }
-        let mut changes = record.source_changes(&create.ops, is_partial);
+
+        let mut changes = record.source_changes(&ops, options.is_partial);
         changes.ops.retain(|op| options.covers(field_of(op)));
         changes.kept.retain(|field| options.covers(field));
-        changes.ops.extend(
-            create
-                .ops
-                .iter()
-                .filter(|op| field_of(op) == "status")
-                .cloned(),
-        );
-
-        let uses_parts =
-            !parts.is_empty() || !alert.parts.is_empty() || placement(record) == Placement::Parts;
-        if !uses_parts || !options.covers("indicators") {
-            return Ok((changes, Vec::new()));
-        }
+        let statuses = ops.iter().filter(|op| field_of(op) == "status");
+        changes.ops.extend(statuses.cloned());
 
         // The indicators of an alert with parts are merged as one list, across all its records.
-        changes.ops.retain(|op| !is_indicator_op(op));
-        changes
-            .kept
-            .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+        let uses_parts = !version.parts.is_empty()
+            || !alert.parts.is_empty()
+            || placement(record) == Placement::Parts;
+        let merges_parts = uses_parts && options.covers("indicators");
+        if merges_parts {
+            changes.ops.retain(|op| !is_indicator_op(op));
+            changes
+                .kept
+                .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+        }
+        if let Some(filter) = &mut filter {
+            changes.ops.retain(|op| filter.admits(op));
+        }
 
-        let part_ops = parts.iter().flat_map(|part| &part.ops);
-        let new_ops = create.ops.iter().chain(part_ops);
-        let indicators = self.merge_indicators(
-            snapshot,
-            record,
-            alert,
-            new_ops,
-            is_partial,
-            &mut changes.ops,
-        )?;
-        changes.kept.extend(indicators.kept_field);
-        Ok((changes, indicators.parts))
+        let mut parts = Vec::new();
+        if merges_parts {
+            let part_ops = version.parts.iter().flat_map(|part| &part.ops);
+            let source = SourceIndicators {
+                ops: ops.iter().chain(part_ops).collect(),
+                is_partial: options.is_partial,
+                filter: filter.as_deref_mut(),
+            };
+            let indicators =
+                self.merge_indicators(snapshot, record, alert, source, &mut changes.ops)?;
+            changes.kept.extend(indicators.kept_field);
+            parts = indicators.parts;
+        }
+
+        if let Some(filter) = filter {
+            changes.kept.append(&mut filter.kept);
+        }
+        Ok((changes, parts))
     }
 
     /// Returns the edit that gives an ended `alert` the source's stricter label, or records the source's own ending.
@@ -385,7 +410,7 @@ impl NodeCore {
 
 /// Raises the revision of `alert` if `writes` bring its onset forward, as a person's edit does. The content tag does not
 /// cover the onset.
-fn revise_for_earlier_onset(alert: &AlertView, writes: &mut Writes, now: WallMs) {
+pub(crate) fn revise_for_earlier_onset(alert: &AlertView, writes: &mut Writes, now: WallMs) {
     let is_earlier = |op: &Op| match op {
         Op::Set {
             field,

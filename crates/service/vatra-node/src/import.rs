@@ -16,6 +16,7 @@ mod polling;
 mod report;
 mod source_report;
 mod sources;
+mod versions;
 
 pub use self::alarms::AlarmSettings;
 pub use self::inbox::Inbox;

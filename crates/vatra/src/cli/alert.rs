@@ -164,7 +164,7 @@ fn print_warnings(written: &WriteResult) {
     for version in &written.still_readable {
         print::warning(&format!(
             "the text of another version stays readable under a lower label; to remove it, run \
-             `vatra erase {version} --reason TEXT`"
+             `vatra erase {version} --only-this --reason TEXT`"
         ));
     }
 }

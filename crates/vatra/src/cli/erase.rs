@@ -9,7 +9,7 @@ use vatra_api_types::routes::{
     ConfirmDeletions, DeleteNow, Erase, ListDeletions, ReadCharter, ReadErasure, ReadStatus,
 };
 use vatra_api_types::{
-    DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion,
+    DeleteNowBody, Deletion, EraseBody, ErasedVersions, Erasure, MissingEntries, SuspendedDeletion,
 };
 use vatra_founding::MemberKeys;
 use vatra_protocol::erasure::authorise_deletion;
@@ -34,6 +34,12 @@ pub(crate) struct EraseArgs {
     /// Reason for the erasure. It is retained, so do not include the data being erased.
     #[arg(long, required = true, value_name = "TEXT")]
     reason: Option<String>,
+    /// Also erase the other versions of a readdressed alert, which hold the same text.
+    #[arg(long, conflicts_with = "only_this")]
+    all_versions: bool,
+    /// Keep the earlier versions of a readdressed alert, for example if only this one went to too many readers.
+    #[arg(long)]
+    only_this: bool,
     /// Delete the record on all nodes without the grace period, even if it is already erased. This cannot be undone.
     #[arg(long, requires = "member")]
     now: bool,
@@ -61,8 +67,14 @@ enum EraseCommand {
 
 pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = &target.connect()?;
+    let versions = match (args.all_versions, args.only_this) {
+        (true, _) => Some(ErasedVersions::All),
+        (_, true) => Some(ErasedVersions::This),
+        _ => None,
+    };
     let body = EraseBody {
         reason: args.reason.unwrap_or_default(),
+        versions,
     };
     let erasure = match (args.command, args.id, &args.member) {
         (Some(EraseCommand::Status { id }), None, _) => api.call(ReadErasure { id })?,
@@ -92,6 +104,7 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
         confirmed,
         members,
         deletion,
+        other_versions,
         ..
     } = erasure;
     out.line(&format!(
@@ -107,6 +120,9 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
     }
 
     out.line(&describe_deletion(&deletion))?;
+    for version in other_versions {
+        out.line(&format!("its version {version} is erased too"))?;
+    }
     if args.id.is_some() {
         print::hint(&format!(
             "track confirmations with `vatra erase status {id}`"
@@ -148,6 +164,26 @@ fn erase_now(
             _ => return Err(error.into()),
         },
     };
+
+    let other_versions = erasure.other_versions.clone();
+    for &version in &other_versions {
+        let erasure = api.call(ReadErasure { id: version.into() })?;
+        end_grace_period(api, erasure, founding, keys)?;
+    }
+    Ok(Erasure {
+        other_versions,
+        ..end_grace_period(api, erasure, founding, keys)?
+    })
+}
+
+/// Has every node delete the record of `erasure` at once, with a signature by the root key.
+fn end_grace_period(
+    api: &Api,
+    erasure: Erasure,
+    founding: [u8; 32],
+    keys: &MemberKeys,
+) -> anyhow::Result<Erasure> {
+    let id = erasure.id;
     if erasure.deletion.statements.is_empty() {
         anyhow::ensure!(
             erasure.deletion.grace_remaining_seconds.is_none(),
@@ -158,13 +194,15 @@ fn erase_now(
     }
 
     let statements = erasure.deletion.statements;
-    let signature = authorise_deletion(founding, code, &statements, &keys.root.secret());
+    let signature =
+        authorise_deletion(founding, keys.public.code, &statements, &keys.root.secret());
     let body = DeleteNowBody {
         statements,
         signature: hex::encode(signature),
     };
-    api.call(DeleteNow { id, body })
-        .context("the record is erased, but its grace period still applies; run the command again")
+    api.call(DeleteNow { id, body }).with_context(|| {
+        format!("{id} is erased, but its grace period still applies; run the command again for it")
+    })
 }
 
 fn describe_deletion(deletion: &Deletion) -> String {

@@ -133,27 +133,12 @@ pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyho
 }
 
 fn add(args: AddArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
-    let sources = api.call(ListSources {})?.items;
-    let replaced = sources.into_iter().find(|item| item.name == args.name);
-
     let added = api.call(request(args)?)?;
     let name = &added.name;
     out.json_or_line(
         &added,
         &format!("{name} is added; `vatra source list` shows its progress"),
     )?;
-
-    let is_list = matches!(
-        added.format,
-        Some(DocumentFormat::List | DocumentFormat::Csv)
-    );
-    if is_list && replaced.is_some_and(|replaced| replaced.audience != added.audience) {
-        print::warning(
-            "a published list keeps its audience, so its alerts may miss the new readers, or stay \
-             active without following the list. Add the source under another name, remove this \
-             one, and cancel its alerts, which `vatra alert list --each` shows",
-        );
-    }
 
     Ok(())
 }

@@ -3,7 +3,8 @@
 //! A node that raises one of them raises the others in the same commit. The owner forwards a raise that has missed one,
 //! because it was concurrent with the readdressing, or because a co-writer may not edit that version (ADR 0062).
 
-use vatra_projection::follow_up::copies_of;
+use std::collections::BTreeMap;
+
 use vatra_projection::views::Views;
 use vatra_protocol::{Class, RecordId};
 use vatra_replica::Now;
@@ -15,6 +16,7 @@ use vatra_schema::{Change, SectionId};
 use vatra_store::Snapshot;
 
 use super::authorship::chain_of_copies;
+use super::versions::readdressings;
 use crate::NodeCore;
 use crate::follow_up::Progress;
 use crate::local::{LocalError, Writes, patch_writes, strictest_label};
@@ -40,8 +42,6 @@ pub(super) fn originals_of(
 }
 
 /// Returns the stored copies of `original`.
-///
-/// Only the nodes of a copy's writers keep the index in which it is found.
 fn later_copies_of(
     views: &Views,
     snapshot: &Snapshot,
@@ -49,28 +49,22 @@ fn later_copies_of(
 ) -> Result<Vec<LaterCopy>, LocalError> {
     let mut copies = Vec::new();
 
-    // The ID of a copy is a hash over that of its original, so there are no cycles. Each ID is paired with the
-    // strictest label from which one of its earlier versions was readdressed.
-    let mut pending = vec![(original.id, Tlp::Clear)];
-    while let Some((earlier, earlier_label)) = pending.pop() {
-        for id in copies_of(snapshot, earlier)? {
-            let label = earlier_label.max(readdressed_label(views, snapshot, earlier, id)?);
-            match views.view(snapshot, id)? {
-                Some(View::Alert(copy)) if copy.owner == original.owner => {
-                    let record = views.record(snapshot, id)?;
-                    let first_label = record.and_then(|record| record.first_label());
+    // For each copy, the strictest label from which one of its earlier versions was readdressed.
+    let mut labels = BTreeMap::new();
+    for step in readdressings(views, snapshot, original.owner, original.id)? {
+        let earlier_label = labels.get(&step.original).copied().unwrap_or(Tlp::Clear);
+        let label =
+            readdressed_label(views, snapshot, step.original, step.copy)?.max(earlier_label);
+        labels.insert(step.copy, label);
 
-                    pending.push((id, label));
-                    copies.push(LaterCopy {
-                        is_released: copy.tlp < label,
-                        was_released: first_label.unwrap_or(copy.tlp) < label,
-                        alert: *copy,
-                    });
-                }
-                Some(_) => {}
-                // An erased copy can have copies of its own.
-                None => pending.push((id, label)),
-            }
+        if let Some(copy) = step.alert {
+            let record = views.record(snapshot, copy.id)?;
+            let first_label = record.and_then(|record| record.first_label());
+            copies.push(LaterCopy {
+                is_released: copy.tlp < label,
+                was_released: first_label.unwrap_or(copy.tlp) < label,
+                alert: copy,
+            });
         }
     }
 

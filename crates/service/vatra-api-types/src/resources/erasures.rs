@@ -15,6 +15,19 @@ pub struct EraseBody {
     /// Reason for the erasure, visible to all members. For a sealed record it is written only to this node's audit log.
     #[schemars(with = "Line")]
     pub reason: String,
+    /// The versions of the alert to erase. Required if it has replaced another, as a readdressed copy has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub versions: Option<ErasedVersions>,
+}
+
+/// The versions of an alert that an erasure covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ErasedVersions {
+    /// The named record, those that it has replaced, and those that have replaced it.
+    All,
+    /// Only the named record.
+    This,
 }
 
 /// Request to delete an erased record without waiting for the grace period.
@@ -46,6 +59,9 @@ pub struct Erasure {
     pub members: Vec<ErasureConfirmation>,
     /// Progress of the deletion at this node.
     pub deletion: Deletion,
+    /// The other versions that this request has erased. Each has an erasure of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_versions: Vec<RecordId>,
 }
 
 /// Progress of the deletion of an erased record's bytes at one node. Each node counts the grace period from the statement's arrival.

@@ -14,17 +14,24 @@ pub(crate) async fn erase(
     call: Call,
     Erase {
         id,
-        body: EraseBody { reason },
+        body: EraseBody { reason, versions },
     }: Erase,
 ) -> Handled<Erasure> {
     check_reason(&reason)?;
-    call.node()
-        .records()
-        .erase(&call.caller, id, reason.clone())
+    let records = call.node().records();
+    let other_versions = records
+        .erase_versions(&call.caller, id, reason.clone(), versions)
         .await?;
-    Ok(read(call, ReadErasure { id: id.into() })
-        .await?
-        .with_audit_detail(reason))
+
+    let mut detail = reason;
+    for version in &other_versions {
+        detail = format!("{detail}; also {version}");
+    }
+    let erasure = Erasure {
+        other_versions,
+        ..records.erasure(id).await?
+    };
+    Ok(Reply::json(&erasure).with_audit_detail(detail))
 }
 
 pub(crate) async fn read(call: Call, ReadErasure { id }: ReadErasure) -> Handled<Erasure> {

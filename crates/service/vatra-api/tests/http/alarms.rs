@@ -119,7 +119,7 @@ impl Site {
     }
 
     fn erase(&self, id: &str) {
-        let reason = json!({"reason": "mistake"});
+        let reason = json!({"reason": "mistake", "versions": "this"});
         self.act("POST", &format!("/api/v1/erasures/{id}"), &reason);
     }
 

@@ -257,6 +257,7 @@ impl Desk {
         index.revision = index.revision.min(situation.frontiers.revision);
 
         let cleared = index.notes.cleared_topics(records);
+        let notices = index.notes.notices(records);
         let last_call_at = self.call_log(records, &mut index).last_call_at(now);
         let DeskIndex {
             unsettled, derived, ..
@@ -277,6 +278,7 @@ impl Desk {
         let open_pages = sink.and_then(|sink| sink.open_pages.as_ref());
         let mut site_items = self.site_items(&contacts, &cleared, now);
         site_items.extend(self.hold_item(situation.catch_up.is_some(), open_pages, held, &cleared));
+        site_items.extend(self.notice_items(records, notices, &cleared, now));
         site_items.retain(|item| records.shows(item.tlp));
         attention.items.extend(site_items);
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{AttentionItem, CallOutcome, DeskNote, IfMatch, ServiceError, WriteResult};
-use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -15,6 +15,7 @@ use vatra_schema::view::AlertView;
 use super::Desk;
 use super::call_log::{CallLog, RecordedCall};
 use super::dialled::Dialled;
+use super::notices::StoredNotice;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 
@@ -36,6 +37,7 @@ pub(super) struct Notes {
     unread: BTreeSet<Position>,
     written: BTreeMap<Position, WrittenNote>,
     clearings: BTreeMap<Position, Clearing>,
+    notices: BTreeMap<Position, StoredNotice>,
 }
 
 /// What decides whether a person's note belongs in a handover.
@@ -80,18 +82,7 @@ impl Desk {
     }
 
     pub(super) fn note_draft(&self, text: String, tlp: Tlp) -> AlertDraft {
-        AlertDraft {
-            body: Some(text),
-            audience: Some(vec![self.context.member.to_string()]),
-            source_status: Some(AlertStatus::Resolved),
-            ..AlertDraft::new(
-                AlertKind::Note,
-                "Desk note".to_owned(),
-                Severity::Unknown,
-                vec![Sector::Government],
-                tlp,
-            )
-        }
+        note_draft(self.context.member, text, tlp)
     }
 
     pub(super) async fn store_note(
@@ -122,6 +113,7 @@ impl Notes {
         self.unread.remove(&created);
         self.written.remove(&created);
         self.clearings.remove(&created);
+        self.notices.remove(&created);
     }
 
     /// Returns the notes that were written `since` then or are about one of `alerts`. [`load_notes`] reads them.
@@ -150,6 +142,12 @@ impl Notes {
         let recent = self.written.values().filter(|note| note.at >= since);
         let visible = recent.filter(|note| records.row(note.id).is_some());
         CallLog::new(visible.filter_map(|note| note.call.clone()).collect())
+    }
+
+    /// Returns the notices from imports. Some may be above the caller's clearance.
+    pub(super) fn notices(&mut self, records: &VisibleRecords<'_>) -> Vec<StoredNotice> {
+        self.read_new(records);
+        self.notices.values().copied().collect()
     }
 
     pub(super) fn cleared_topics(&mut self, records: &VisibleRecords<'_>) -> ClearedTopics {
@@ -213,9 +211,28 @@ impl Notes {
                     call: call_of(&note),
                 };
                 self.written.insert(created, written);
+                if let Some(notice) = StoredNotice::of(&note) {
+                    self.notices.insert(created, notice);
+                }
             }
             false
         });
+    }
+}
+
+/// Returns the draft of a note for the desks of `member`.
+pub(super) fn note_draft(member: MemberCode, text: String, tlp: Tlp) -> AlertDraft {
+    AlertDraft {
+        body: Some(text),
+        audience: Some(vec![member.to_string()]),
+        source_status: Some(AlertStatus::Resolved),
+        ..AlertDraft::new(
+            AlertKind::Note,
+            "Desk note".to_owned(),
+            Severity::Unknown,
+            vec![Sector::Government],
+            tlp,
+        )
     }
 }
 

@@ -18,7 +18,7 @@ use vatra_schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_schema::view::AlertView;
 
 use super::{Imports, admit};
-use crate::read::{ImportScope, Occurrences, RecordReader};
+use crate::read::{Occurrences, RecordReader};
 use crate::records::{ItemKey, Keep, NewAlert, OnExisting};
 
 /// Maximum number of successive erased occurrences that a new one can follow without a later onset.
@@ -254,7 +254,7 @@ impl Imports {
 
         // The earlier occurrences may be of any kind.
         let reader = self.catalog.reader(caller);
-        let found = reader.occurrences(items, ImportScope::All).await?;
+        let found = reader.current_occurrences(items).await?;
 
         for draft in drafts {
             let Some(item) = &draft.external_id else {

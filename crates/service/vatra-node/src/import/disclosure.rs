@@ -1,7 +1,7 @@
 //! Warnings about content that was published before its source restricted it.
 //!
-//! An update or a cancellation leaves the content in the history of its alert. Only an erasure removes it, and that is
-//! a person's decision.
+//! An update or a cancellation leaves the content in the history of its alert. Only an erasure removes it. For a
+//! file or a submission, that is a person's decision. A poll has erased what it may before it gets here.
 
 use std::collections::BTreeSet;
 
@@ -72,8 +72,9 @@ impl Import<'_> {
         let problem = format!(
             "the source has restricted content that was published as TLP:{label}; it remains in the history of alert {id}"
         );
-        let remedy =
-            format!("to delete that alert and its history, run `vatra erase {id} --reason TEXT`");
+        let remedy = format!(
+            "to delete that alert and its history, run `vatra erase {id} --all-versions --reason TEXT`"
+        );
 
         // A source forgets the problems of an item at its next version, which would not repeat this warning.
         let external_id = match self.provenance.source {

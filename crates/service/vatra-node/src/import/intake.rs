@@ -4,6 +4,7 @@
 //! the poll, so that the item is offered again.
 
 mod lists;
+mod restrictions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +58,10 @@ impl Consumer for Intake<'_> {
         let mut import = self.begin(provenance.clone());
         add_left_out(&mut import.report, &document.left_out);
 
+        let aftermath = self.enforce_restrictions(&document.items).await;
+        let aftermath = aftermath.map_err(store_error)?;
+        import.erased = aftermath.erased;
+
         let mut items = Vec::new();
         let mut outdated = BTreeSet::new();
         for imported in document.items {
@@ -68,6 +73,14 @@ impl Consumer for Intake<'_> {
                 }
                 items.push(item);
             }
+        }
+
+        // The import raises the alert of an accepted version itself. Any other must not look as if it needed a decision.
+        let accepted = |item: &ImportItem| matches!(item.content, ItemContent::Alert(_));
+        if self.config.review || !items.iter().all(accepted) {
+            self.raise_labels(&aftermath.raises)
+                .await
+                .map_err(store_error)?;
         }
 
         let inherited = self
@@ -84,6 +97,9 @@ impl Consumer for Intake<'_> {
         self.record(&document.name, &import.report);
         result.map_err(store_error)?;
         self.repeat_edits(inherited).await?;
+        self.raise_labels(&aftermath.raises)
+            .await
+            .map_err(store_error)?;
 
         if !import.unmatched.is_empty() {
             let waiting = self
@@ -116,7 +132,7 @@ impl Consumer for Intake<'_> {
         };
         let reader = self.sources.catalog.fully_cleared_reader();
         let holders = reader
-            .holders(absent.clone(), scope)
+            .current_holders(absent.clone(), scope)
             .await
             .map_err(store_error)?;
 
@@ -202,6 +218,7 @@ impl<'a> Intake<'a> {
 
         let mut import = self.sources.imports.begin(self.caller, provenance, mode);
         import.keep = Keep::Any;
+        import.is_poll = true;
         import
     }
 

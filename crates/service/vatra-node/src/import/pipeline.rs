@@ -13,7 +13,7 @@ use vatra_api_types::{
     IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind,
     ServiceError, WriteResult,
 };
-use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
+use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
 use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
@@ -21,7 +21,7 @@ use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
-use vatra_schema::enums::AlertKind;
+use vatra_schema::enums::{AlertKind, Tlp};
 use vatra_schema::fields::INDICATORS_MAX;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::keyword::{Keyword, KeywordCondition};
@@ -30,9 +30,11 @@ use vatra_schema::view::AlertView;
 use super::alarm_watch::AlarmWatch;
 use super::chains::Link;
 use super::plan::{
-    Doubt, INDICATOR_RESTRICTED, INDICATORS, Plan, Planner, RESTRICTED, Step, related_items,
+    Doubt, INDICATOR_RESTRICTED, INDICATORS, Plan, Planner, Predecessor, RESTRICTED, Step,
+    related_items, was_moved,
 };
 use super::report::ItemName;
+use super::versions::Generations;
 use crate::context::Context;
 use crate::read::{Catalog, ImportScope, RecordReader};
 use crate::records::{CloseAction, ItemAudiences, ItemKey, Keep, NewAlert, OnExisting, Records};
@@ -44,7 +46,7 @@ const EMPTY_UPDATES_MAX: usize = 64;
 
 const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert cancel`; copies that others have already read cannot be recalled";
 const ERASE_REMEDY: &str =
-    "a cancelled alert and its history remain readable until you run `vatra erase`";
+    "a cancelled alert and its history remain readable until you run `vatra erase --all-versions`";
 
 /// The import pipeline of a node.
 pub struct Imports {
@@ -85,6 +87,10 @@ pub(super) struct Import<'a> {
     pub(super) mode: Mode,
     /// The audiences that existing items keep.
     pub(super) keep: Keep,
+    /// Whether the importer is the polled source itself, and not a person who releases its submission.
+    pub(super) is_poll: bool,
+    /// The alerts that this poll has erased as restricted, by their items.
+    pub(super) erased: BTreeMap<String, Predecessor>,
     pub(super) report: ImportReport,
     pub(super) for_review: Vec<ImportItem>,
     /// In a review, the revocations that change no alert. They may concern a draft that is still waiting.
@@ -159,6 +165,8 @@ impl Imports {
             provenance,
             mode,
             keep: Keep::SameNames,
+            is_poll: false,
+            erased: BTreeMap::new(),
             report: ImportReport::default(),
             for_review: Vec::new(),
             unmatched: Vec::new(),
@@ -213,6 +221,8 @@ impl Import<'_> {
         &self,
         mut items: Vec<ImportItem>,
     ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
+        let generations = self.generations(&items).await?;
+
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
         let mut alarms = BTreeSet::new();
@@ -223,10 +233,9 @@ impl Import<'_> {
             if is_alarm(item) {
                 alarms.insert(item.external_id.clone());
                 related.clear();
-            } else if !audiences
-                .as_ref()
-                .is_ok_and(|audiences| related.len() > 1 || self.needs_lookup(item, audiences))
-            {
+            } else if !audiences.as_ref().is_ok_and(|audiences| {
+                related.len() > 1 || self.needs_lookup(item, audiences, &generations)
+            }) {
                 related.clear();
             } else if let ItemContent::Alert(draft) = &item.content
                 && Lineage::of_draft(draft).is_some()
@@ -234,11 +243,8 @@ impl Import<'_> {
                 self.follow_empty_updates(&mut related).await?;
             }
 
-            prepared.push((
-                audiences,
-                Vec::from_iter(related.iter().map(|id| fingerprint(id))),
-            ));
-            wanted.extend(related);
+            wanted.extend(related.iter().cloned());
+            prepared.push((audiences, related));
         }
 
         let scope = if items.iter().all(is_warning) {
@@ -246,12 +252,13 @@ impl Import<'_> {
         } else {
             ImportScope::All
         };
-        let fingerprints = prepared
-            .iter()
-            .flat_map(|(_, related)| related)
-            .copied()
-            .collect();
-        let holders = self.reader.holders(fingerprints, scope).await?;
+        let fingerprints = wanted.iter().map(|id| fingerprint(id)).collect();
+        let mut holders = self.reader.current_holders(fingerprints, scope).await?;
+        let mut origins = std::mem::take(&mut holders.origins);
+        for (orphan, audience) in generations.values().flat_map(|it| &it.orphans) {
+            origins.insert(orphan.id, audience.clone());
+        }
+
         let erased = self.reader.erased_items(wanted).await?;
         let now = wall();
         let alarms = self.reader.alarms(alarms, now).await?;
@@ -267,7 +274,18 @@ impl Import<'_> {
                 }
             };
 
-            let holders = holders.of(related);
+            let mut holders = holders.of(related.iter().map(|id| fingerprint(id)));
+            let known = related.iter().filter_map(|id| generations.get(id));
+            holders.extend(known.flat_map(|it| &it.orphans).map(|(it, _)| it.clone()));
+            holders.retain(|alert| !was_moved(alert));
+
+            let audience = self
+                .select_audience(&mut item, &audiences, &holders, &origins)
+                .await?;
+            let predecessors = self
+                .predecessors(&item, audience.as_ref(), &holders, &origins)
+                .await?;
+            let is_polled = self.provenance.source.is_some() && !related.is_empty();
             let planner = Planner {
                 member: self.imports.context.member,
                 epoch: trust.charter().current(),
@@ -275,16 +293,76 @@ impl Import<'_> {
                 clearance: self.caller.clearance(),
                 now,
                 alarms: &alarms,
-                audience: self
-                    .select_audience(&mut item, &audiences, &holders)
-                    .await?,
+                audience,
                 audiences: &audiences,
                 holders,
+                origins: &origins,
+                generations: generations.get(&item.external_id).filter(|_| is_polled),
+                predecessors,
+                moves_alerts: self.moves_alerts(),
                 erased: &erased,
             };
             plans.push(planner.plan(&item.external_id, item.content));
         }
         Ok(plans)
+    }
+
+    /// Returns the generations of `items`, and of the warnings that they reference.
+    async fn generations(
+        &self,
+        items: &[ImportItem],
+    ) -> Result<BTreeMap<String, Generations>, ServiceError> {
+        let source = self.provenance.source.clone();
+        let mut ids = BTreeSet::new();
+        for item in items.iter().filter(|item| !is_alarm(item)) {
+            if is_warning(item) {
+                ids.extend(related_items(item));
+            } else if source.is_some() || !matches!(item.content, ItemContent::Alert(_)) {
+                ids.insert(item.external_id.clone());
+            }
+        }
+
+        let member = self.imports.context.member;
+        self.reader.generations(member, ids, source).await
+    }
+
+    fn moves_alerts(&self) -> bool {
+        self.is_poll && self.mode == Mode::Publish
+    }
+
+    /// Returns the alerts of this source that the alert of `item` for `audience` would replace.
+    async fn predecessors(
+        &self,
+        item: &ImportItem,
+        audience: Option<&Audience>,
+        holders: &[Arc<AlertView>],
+        origins: &BTreeMap<RecordId, Option<Audience>>,
+    ) -> Result<Vec<Predecessor>, ServiceError> {
+        let mut predecessors = Vec::from_iter(self.erased.get(&item.external_id).cloned());
+        if !self.moves_alerts() || is_warning(item) {
+            return Ok(predecessors);
+        }
+
+        // A person has chosen the readers of a copy, so it is never replaced.
+        let active = Vec::from_iter(holders.iter().filter(|alert| {
+            identity::item_of(alert) == Some(&item.external_id)
+                && alert.source() == self.provenance.source.as_deref()
+                && !alert.status.is_terminal()
+                && !origins.contains_key(&alert.id)
+                && self.caller.is_cleared_for(alert.tlp)
+        }));
+        if matches!(active[..], [only] if only.audience.as_ref() == audience) {
+            return Ok(predecessors);
+        }
+
+        for alert in active {
+            predecessors.push(Predecessor {
+                alert: alert.clone(),
+                history: self.reader.import_history(alert.clone()).await?,
+                is_erased: false,
+            });
+        }
+        Ok(predecessors)
     }
 
     /// Adds to `messages` the CAP messages to which stored updates without `info` connect them.
@@ -430,14 +508,6 @@ impl Import<'_> {
                 // If this fails, the report still names the message, and only its successors go unrecognised.
                 self.execute(vec![vec![Step::Publish(link)]]).await;
             }
-            if plan.is_readdressed {
-                let problem = "concerns an alert that was readdressed, and whose copy does not follow the source";
-                self.report.problems.push(name.notice(
-                    NoticeKind::Undecided,
-                    problem,
-                    Some("update or cancel the copy by hand"),
-                ));
-            }
             if let Some(error) = plan.refusal {
                 name.report_refusal(error, &mut self.report)?;
                 if plan.steps.is_empty() {
@@ -538,16 +608,20 @@ impl Import<'_> {
         item: &mut ImportItem,
         audiences: &ItemAudiences,
         holders: &[Arc<AlertView>],
+        origins: &BTreeMap<RecordId, Option<Audience>>,
     ) -> Result<Option<Audience>, ServiceError> {
         // A message continues the alert of its warning, and a loose indicator may be part of another item.
         let id = item.external_id.as_str();
         let belongs_to_any = is_warning(item) || identity::is_loose(id);
-        let is_held = |audience: Option<&Audience>| {
-            holders.iter().any(|alert| {
-                let is_its_alert = belongs_to_any || identity::item_of(alert) == Some(id);
-                is_its_alert && alert.kind != AlertKind::Note && alert.audience.as_ref() == audience
-            })
+        let is_held_by = |alert: &AlertView, audience: Option<&Audience>| {
+            let is_its_alert = belongs_to_any || identity::item_of(alert) == Some(id);
+            let is_origin = origins.get(&alert.id).map(Option::as_ref) == Some(audience);
+            is_its_alert
+                && alert.kind != AlertKind::Note
+                && (alert.audience.as_ref() == audience || is_origin)
         };
+        let is_held =
+            |audience: Option<&Audience>| holders.iter().any(|it| is_held_by(it, audience));
 
         let key = match &item.content {
             // Each occurrence of an alarm has its own ID, and goes to the readers at its start.
@@ -558,6 +632,22 @@ impl Import<'_> {
         };
         let records = &self.imports.records;
         let audience = match key {
+            // The record of an earlier generation says nothing about the readers that the item has now.
+            Some(_) if self.keep == Keep::Any => {
+                let is_active = |audience: &Option<&Audience>| {
+                    let mut active = holders.iter().filter(|it| !it.status.is_terminal());
+                    active.any(|alert| is_held_by(alert, *audience))
+                };
+
+                let mut kept = Vec::from_iter(audiences.candidates());
+                kept.retain(|it| is_held(*it) && !self.leaves_out_of_list(item, audiences, *it));
+                let kept = kept
+                    .iter()
+                    .copied()
+                    .find(is_active)
+                    .or(kept.first().copied());
+                kept.unwrap_or(audiences.requested.as_ref()).cloned()
+            }
             Some(key) => records.audience_of_item(audiences, &key, is_held).await?,
             None => audiences.requested.clone(),
         };
@@ -568,30 +658,40 @@ impl Import<'_> {
         Ok(audience)
     }
 
+    /// Returns whether `item` is a whole list, and `audience` lacks one of its readers. A list gets no new items, so that
+    /// reader would never have anything.
+    fn leaves_out_of_list(
+        &self,
+        item: &ImportItem,
+        audiences: &ItemAudiences,
+        audience: Option<&Audience>,
+    ) -> bool {
+        let is_whole = matches!(&item.content, ItemContent::Alert(draft) if !draft.source_partial);
+        if !self.moves_alerts() || !is_whole || !identity::is_list(&item.external_id) {
+            return false;
+        }
+
+        let trust = self.imports.context.trust();
+        let mut left_out = audiences.left_out_by(audience).into_iter();
+        left_out.any(|code| trust.charter().current().member(code).is_some())
+    }
+
     /// Returns whether the plan for an item without relatives can be anything else than to publish it.
-    fn needs_lookup(&self, item: &ImportItem, audiences: &ItemAudiences) -> bool {
+    fn needs_lookup(
+        &self,
+        item: &ImportItem,
+        audiences: &ItemAudiences,
+        generations: &BTreeMap<String, Generations>,
+    ) -> bool {
         let is_plain = matches!(item.content, ItemContent::Alert(_))
             && !is_warning(item)
             && !identity::is_loose(&item.external_id);
         if !is_plain || self.mode == Mode::Review {
             return true;
         }
-        if self.provenance.source.is_none() {
-            return false;
-        }
 
-        // The item may have returned after an absence.
-        let member = self.imports.context.member;
-        let summary = |id: &str| {
-            audiences.candidates().find_map(|audience| {
-                let record = alert_id(member, id, vec![member], audience.cloned());
-                self.imports.catalog.unchecked_summary(record)
-            })
-        };
-        match summary(&item.external_id) {
-            Some(summary) => summary.status.is_terminal(),
-            None => summary(&format!("{}{RELISTED_SUFFIX}", item.external_id)).is_some(),
-        }
+        let known = generations.get(&item.external_id);
+        known.is_some_and(|it| !it.is_plain(audiences.requested.as_ref()))
     }
 
     /// Executes one step of each of several plans, which are identified by their indexes.
@@ -607,19 +707,26 @@ impl Import<'_> {
             let mut index = alerts.len();
             match step {
                 Step::Cancel { alert, reason } => {
-                    results.push((plan, self.cancel(alert.id, reason).await));
+                    results.push((plan, self.cancel(&alert, reason).await));
                     continue;
                 }
                 Step::Patch { alert, patch } => {
                     results.push((plan, self.patch(alert.id, *patch).await));
                     continue;
                 }
+                Step::Inherit { successor, patch } => {
+                    results.push((plan, self.patch(successor, *patch).await));
+                    continue;
+                }
                 Step::Publish(draft) => alerts.push(self.new_alert(*draft, None)),
                 Step::Amend {
                     alert,
-                    draft,
+                    mut draft,
                     fields,
                 } => {
+                    // The label is not amended, and a copy can have one that its source could not write.
+                    draft.tlp = draft.tlp.min(self.caller.clearance());
+
                     // A thousand revocations of the indicators of one alert are one write.
                     if fields == INDICATORS {
                         index = *amended.entry(alert.id).or_insert(index);
@@ -671,14 +778,22 @@ impl Import<'_> {
         }
     }
 
-    async fn cancel(&self, alert: RecordId, reason: String) -> Result<WriteResult, ServiceError> {
+    async fn cancel(&self, alert: &AlertView, reason: String) -> Result<WriteResult, ServiceError> {
         let Imports {
             context, records, ..
         } = self.imports;
+
+        // A person has chosen the readers and the label of a copy, and neither keeps its source from ending it.
+        let is_copy = is_copy(alert);
+        let caller = match &self.provenance.source {
+            _ if !is_copy => self.caller.clone(),
+            Some(name) if self.is_poll => Caller::of_source(name, Tlp::Red),
+            _ => self.caller.clone().for_any_audience(),
+        };
         let written = records
             .close_alert(
-                self.caller,
-                alert,
+                &caller,
+                alert.id,
                 CloseAction::Cancel,
                 Some(reason),
                 IfMatch::default(),
@@ -688,7 +803,7 @@ impl Import<'_> {
         context.audit().record(AuditEvent::done(
             self.caller.actor(),
             "cancelAlert",
-            vec![alert.to_string()],
+            vec![alert.id.to_string()],
         ));
         Ok(written)
     }
@@ -698,7 +813,7 @@ impl Import<'_> {
             context, records, ..
         } = self.imports;
 
-        // A person has chosen the readers of the copy, and the patch only resolves it or moves its expiry.
+        // The readers have been chosen before, and the patch shows them nothing from the source.
         let caller = self.caller.clone().for_any_audience();
         let written = records
             .update_alert(&caller, alert, patch, IfMatch::default())
@@ -751,6 +866,13 @@ impl Import<'_> {
 
         Ok(())
     }
+}
+
+/// Returns whether `alert` is a readdressed copy that has been given the external ID of its original.
+fn is_copy(alert: &AlertView) -> bool {
+    let external_id = alert.external_id.as_deref().unwrap_or_default();
+    let (writers, audience) = (alert.writers.clone(), alert.audience.clone());
+    alert.id != alert_id(alert.owner, external_id, writers, audience)
 }
 
 fn is_alarm(item: &ImportItem) -> bool {

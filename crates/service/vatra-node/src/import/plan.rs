@@ -6,6 +6,7 @@ mod alarms;
 mod areas;
 mod indicators;
 mod languages;
+mod successors;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,22 +14,26 @@ use std::sync::Arc;
 
 use vatra_api_types::{ImportItem, ItemContent, ItemWithdrawal, ServiceError, ServiceErrorKind};
 use vatra_core::local::{LocalError, check_source};
-use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
+use vatra_formats::identity::{self, item_of};
 use vatra_formats::import::cap::Lineage;
 use vatra_protocol::charter::CharterEpoch;
-use vatra_protocol::{Audience, MemberCode, WallMs};
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_runtime::errors::service_error;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
+pub(super) use self::successors::{Predecessor, was_moved};
 use super::pipeline::Provenance;
+use super::versions::Generations;
 use crate::read::Alarm;
 use crate::records::ItemAudiences;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";
+/// The reason for a withdrawal if the source gives none.
+const WITHDRAWN: &str = "Withdrawn by its source";
 /// The reason for a [`Doubt`] about an alert whose item has a stricter label now.
 pub(super) const RESTRICTED: &str = "Restricted by its source";
 /// The reason for a [`Doubt`] about an alert that has more readers than one of its indicators may have now.
@@ -56,8 +61,6 @@ pub(super) struct Plan {
     pub(super) link: Option<Box<AlertDraft>>,
     /// The private notes that record a notification about an alarm. They are written last, and are not counted.
     pub(super) holds: Vec<AlertDraft>,
-    /// Whether the item concerns an alert that a readdressed copy has replaced.
-    pub(super) is_readdressed: bool,
     /// The requested readers that do not get the item, because they have left or it keeps an earlier audience.
     pub(super) unreached: Vec<MemberCode>,
 }
@@ -72,9 +75,14 @@ pub(super) enum Step {
         draft: Box<AlertDraft>,
         fields: &'static [&'static str],
     },
-    /// Resolves or extends a readdressed copy of an alarm, which has no external ID.
+    /// Supersedes an alert, or resolves or extends a readdressed copy of an alarm.
     Patch {
         alert: Arc<AlertView>,
+        patch: Box<AlertPatch>,
+    },
+    /// Repeats the edits of people in the alert that succeeds theirs.
+    Inherit {
+        successor: RecordId,
         patch: Box<AlertPatch>,
     },
     Cancel {
@@ -113,8 +121,16 @@ pub(super) struct Planner<'a> {
     pub(super) now: WallMs,
     /// At least its own state, if it is an alarm of Alertmanager.
     pub(super) alarms: &'a BTreeMap<String, Alarm>,
-    /// The alerts that hold one of its [`related_items`].
+    /// The alerts that hold one of its [`related_items`]. A readdressed copy has the external ID of its original.
     pub(super) holders: Vec<Arc<AlertView>>,
+    /// For each such copy, the audience of its original.
+    pub(super) origins: &'a BTreeMap<RecordId, Option<Audience>>,
+    /// The records that it has had, if it was polled and these were looked up.
+    pub(super) generations: Option<&'a Generations>,
+    /// The alerts that its alert replaces.
+    pub(super) predecessors: Vec<Predecessor>,
+    /// Whether an alert for other readers is replaced by a successor. A reviewer chooses the readers instead.
+    pub(super) moves_alerts: bool,
     /// At least those of its related items that were erased.
     pub(super) erased: &'a BTreeSet<String>,
     /// The audience of its draft.
@@ -156,26 +172,23 @@ impl Planner<'_> {
     }
 
     fn plan_version(&self, id: &str, mut draft: AlertDraft) -> Result<Plan, ServiceError> {
-        if self.erased.contains(id) {
+        // Erasing only an earlier version leaves the item its current alert.
+        let alerts = || self.holders.iter().filter(|it| item_of(it) == Some(id));
+        if self.erased.contains(id) && alerts().all(|alert| alert.status.is_terminal()) {
             return Err(erased_error());
         }
 
         // The core would refuse this too, but a reviewer should not be asked.
-        let has_own_alert = self
-            .holders
-            .iter()
-            .any(|alert| alert.audience == self.audience);
-        for alert in &self.holders {
-            let is_narrower = alert
-                .audience
-                .as_ref()
-                .is_some_and(|old| old.is_widened_by(self.audience.as_ref()));
-            if is_narrower
-                && !has_own_alert
-                && alert.status.is_terminal()
-                && item_of(alert) == Some(id)
-            {
-                return Err(service_error(LocalError::Tombstoned(alert.status)));
+        let source = self.provenance.source.as_deref();
+        if !self.holders.iter().any(|it| self.is_for_audience(it)) {
+            for alert in alerts().filter(|it| source.is_none() || it.source() != source) {
+                let is_narrower = alert
+                    .audience
+                    .as_ref()
+                    .is_some_and(|old| old.is_widened_by(self.audience.as_ref()));
+                if is_narrower && alert.status.is_terminal() {
+                    return Err(service_error(LocalError::Tombstoned(alert.status)));
+                }
             }
         }
 
@@ -185,35 +198,8 @@ impl Planner<'_> {
             return Ok(plan);
         }
 
-        let versions = self
-            .own_holders()
-            .filter(|alert| item_of(alert) == Some(id) && alert.audience == self.audience);
-        if self.provenance.source.is_some()
-            && let Some(latest) = versions.max_by_key(|alert| &alert.external_id)
-        {
-            draft.external_id.clone_from(&latest.external_id);
-            if was_absent(latest) {
-                // An ended alert stays ended, so the item gets a new one.
-                draft
-                    .external_id
-                    .get_or_insert_default()
-                    .push_str(RELISTED_SUFFIX);
-            } else if latest
-                .newest_source_state()
-                .is_some_and(|state| state.hash == draft.source_state().hash)
-            {
-                if !latest.status.is_terminal() {
-                    plan.repeat = Some(Box::new(draft));
-                }
-                return Ok(plan);
-            } else if latest.status.is_terminal() {
-                if draft.tlp <= latest.tlp {
-                    return Err(service_error(LocalError::Ended(latest.status)));
-                }
-
-                // The core takes only the stricter label from this version, so no other alert must change with it.
-                plan = Plan::default();
-            }
+        if let Some(generations) = self.generations {
+            return self.plan_polled(id, draft, generations, plan);
         }
 
         plan.steps.insert(0, Step::Publish(Box::new(draft)));
@@ -226,12 +212,7 @@ impl Planner<'_> {
         at: Option<WallMs>,
         reason: Option<&str>,
     ) -> Result<Plan, ServiceError> {
-        let reason = String::from_iter(
-            reason
-                .unwrap_or("Withdrawn by its source")
-                .chars()
-                .take(REASON_CHARS_MAX),
-        );
+        let reason = String::from_iter(reason.unwrap_or(WITHDRAWN).chars().take(REASON_CHARS_MAX));
         let reason = Vec::from_iter(reason.split_whitespace()).join(" ");
 
         let active = self
@@ -242,7 +223,6 @@ impl Planner<'_> {
             active.partition(|alert| item_of(alert) == Some(id));
         let mut plan = Plan {
             is_withdrawal: true,
-            is_readdressed: self.own_holders().any(|alert| is_readdressed(alert)),
             ..Plan::default()
         };
         if identity::is_stix_indicator(id) {
@@ -263,10 +243,13 @@ impl Planner<'_> {
                 continue;
             }
 
+            // The source's reason was not meant for the readers of a copy.
+            let hides_reason = self.origins.contains_key(&alert.id) && reason != ABSENT;
+            let reason = if hides_reason { WITHDRAWN } else { &reason };
             match self.check_source(alert) {
                 Ok(()) => plan.steps.push(Step::Cancel {
                     alert: alert.clone(),
-                    reason: reason.clone(),
+                    reason: reason.to_owned(),
                 }),
                 Err(error) => refusal = Some(error),
             }
@@ -297,6 +280,15 @@ impl Planner<'_> {
         self.holders
             .iter()
             .filter(|alert| self.check_source(alert).is_ok())
+    }
+
+    /// Returns whether a draft for the item's audience reaches `alert`, as it does if that is a copy of its record.
+    fn is_for_audience(&self, alert: &AlertView) -> bool {
+        let source = self.provenance.source.as_deref();
+        let is_its_copy = self.origins.get(&alert.id).is_some_and(|origin| {
+            *origin == self.audience || (source.is_some() && alert.source() == source)
+        });
+        is_its_copy || alert.audience == self.audience
     }
 
     fn check_source(&self, alert: &AlertView) -> Result<(), LocalError> {
@@ -341,14 +333,9 @@ fn amendment(alert: &AlertView) -> Box<AlertDraft> {
 }
 
 /// Returns whether `alert` was cancelled only because its source no longer listed it.
-fn was_absent(alert: &AlertView) -> bool {
+pub(super) fn was_absent(alert: &AlertView) -> bool {
     alert.status == AlertStatus::Cancelled
         && alert.timeline.iter().any(|entry| entry.text == ABSENT)
-}
-
-fn is_readdressed(alert: &AlertView) -> bool {
-    alert.status == AlertStatus::Superseded
-        && Lineage::of_alert(alert).is_none_or(|it| !it.is_ended_by_sender())
 }
 
 fn erased_error() -> ServiceError {

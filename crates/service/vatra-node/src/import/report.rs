@@ -6,8 +6,8 @@ use vatra_api_types::{
     ImportItem, ImportNotice, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, ServiceError,
     ServiceErrorKind, WriteResult,
 };
+use vatra_core::WITHHELD;
 use vatra_core::local::LocalError;
-use vatra_formats::identity::is_list;
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
 use vatra_protocol::MemberCode;
@@ -124,22 +124,27 @@ impl ItemName {
             .iter()
             .flat_map(|written| &written.kept)
             .map(String::as_str);
-        let (label, edits): (Vec<&str>, Vec<&str>) = kept.partition(|field| *field == "tlp");
+        let (label, mut edits): (Vec<&str>, Vec<&str>) = kept.partition(|field| *field == "tlp");
         report.counts.kept += u64::from(!label.is_empty() || !edits.is_empty());
 
         if !label.is_empty() {
             let problem = "kept the stricter tlp, because an import cannot lower a label";
-            let remedy = if is_list(&self.external_id) {
-                "a readdressed list gets no updates; if it is polled, add the source under another \
-                 name, remove this one, and cancel its alerts"
-            } else {
-                "to lower a label, an operator runs `vatra alert readdress`"
-            };
+            let remedy = "to lower a label, an operator runs `vatra alert readdress`";
             report
                 .problems
                 .push(self.notice(NoticeKind::Kept, problem, Some(remedy)));
         }
-        if !edits.is_empty() {
+        if edits.contains(&WITHHELD) {
+            edits.retain(|field| *field != WITHHELD);
+            let problem = format!(
+                "kept {} in the readdressed alert, which has readers for whom this version is not meant",
+                edits.join(", ")
+            );
+            let remedy = "update the alert by hand, or import the item for its readers";
+            report
+                .problems
+                .push(self.notice(NoticeKind::Kept, problem, Some(remedy)));
+        } else if !edits.is_empty() {
             let problem = format!("kept local changes to {}", edits.join(", "));
             report
                 .problems
@@ -157,8 +162,7 @@ impl ItemName {
         let problem = format!(
             "does not reach {codes}: an item keeps its audience, and a former member gets no key"
         );
-        let remedy =
-            "to send a polled list to a new member, replace its source with one of another name";
+        let remedy = "to send it to a new member, an operator runs `vatra alert readdress`";
         let notice = self.notice(NoticeKind::Incomplete, problem, Some(remedy));
         report.problems.push(notice);
     }

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vatra_api_types::{
     DocumentFormat, Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceKind,
     SourceRequest, SourceStatus,
 };
-use vatra_protocol::Audience;
-use vatra_protocol::RecordId;
+use vatra_protocol::{Audience, Position, RecordId};
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -36,6 +36,8 @@ pub struct Sources {
     pub(super) progress: Arc<ProgressStore>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) imports: Arc<Imports>,
+    /// For each source, the position up to which the stream has no import by a sibling that its inventory lacks.
+    pub(super) checked_positions: Mutex<BTreeMap<String, Position>>,
 }
 
 impl Sources {
@@ -55,6 +57,7 @@ impl Sources {
             progress: delivery.progress.clone(),
             inbox,
             imports,
+            checked_positions: Mutex::default(),
         }
     }
 

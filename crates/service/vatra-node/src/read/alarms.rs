@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
+use vatra_core::later_versions;
 use vatra_formats::import::alertmanager::occurrences::{self, Name};
-use vatra_projection::follow_up::copies_of;
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_schema::brief::ALARM_LIFETIME_MS;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
-use super::imported_alerts::{ImportScope, load, was_shown};
+use super::imported_alerts::{ImportScope, was_shown};
 use super::reader::RecordReader;
 use super::visible_records::VisibleRecords;
 
@@ -313,22 +313,8 @@ impl Lookup<'_, '_> {
 
     /// Loads the copies that this member has made of `alert` by readdressing it once or more, whatever their labels.
     fn copies(&self, alert: RecordId) -> anyhow::Result<Vec<Arc<AlertView>>> {
-        let mut copies = Vec::new();
-
-        // The ID of a copy is a hash over that of its original, so there are no cycles.
-        let mut originals = vec![alert];
-        while let Some(original) = originals.pop() {
-            for record in copies_of(&*self.records.snapshot()?, original)? {
-                let copy = load(self.records, record)?;
-                if let Some(copy) = copy.filter(|copy| copy.owner == self.member) {
-                    if copy.status == AlertStatus::Superseded {
-                        originals.push(copy.id);
-                    }
-                    copies.push(copy);
-                }
-            }
-        }
-
-        Ok(copies)
+        let snapshot = self.records.snapshot()?;
+        let copies = later_versions(self.records.views, &snapshot, self.member, alert)?;
+        Ok(copies.into_iter().map(Arc::new).collect())
     }
 }

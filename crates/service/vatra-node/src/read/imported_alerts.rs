@@ -3,18 +3,23 @@
 //! The index is in memory and holds only fingerprints. It is built by the first import that needs it, and each lookup
 //! adds the alerts that have changed since the previous one.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
+use vatra_core::current_copies;
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{MemberCode, Position, RecordId};
-use vatra_schema::enums::AlertKind;
+use vatra_projection::views::Views;
+use vatra_protocol::{Audience, MemberCode, Position, RecordId};
+use vatra_schema::enums::{AlertKind, AlertStatus};
 use vatra_schema::keyword::KeywordCondition;
-use vatra_schema::view::{AlertView, View};
+use vatra_schema::view::{AlertView, Summary, View};
+use vatra_store::Snapshot;
 
 use super::reader::RecordReader;
 use super::visible_records::VisibleRecords;
@@ -47,14 +52,18 @@ impl ImportScope {
 
 /// The alerts that hold or have held each item, by its fingerprint. They include the indicators of their parts.
 #[derive(Default)]
-pub(crate) struct Holders(BTreeMap<u64, Vec<Arc<AlertView>>>);
+pub(crate) struct Holders {
+    by_item: BTreeMap<u64, Vec<Arc<AlertView>>>,
+    /// For each readdressed copy among them, the audience of the imported alert that it stands for.
+    pub(crate) origins: BTreeMap<RecordId, Option<Audience>>,
+}
 
 impl Holders {
     /// Returns the distinct holders of `items`.
     pub(crate) fn of(&self, items: impl IntoIterator<Item = u64>) -> Vec<Arc<AlertView>> {
         let found = items
             .into_iter()
-            .filter_map(|item| self.0.get(&item))
+            .filter_map(|item| self.by_item.get(&item))
             .flatten();
         let distinct = BTreeMap::from_iter(found.map(|alert| (alert.id, alert)));
         distinct.into_values().cloned().collect()
@@ -81,8 +90,34 @@ impl Occurrences {
 }
 
 impl RecordReader {
+    /// Like [`RecordReader::occurrences`], but a readdressed alert is replaced by the copies that stand for it.
+    pub(crate) async fn current_occurrences(
+        &self,
+        items: BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Occurrences>, ServiceError> {
+        let stored = self.occurrences(items, ImportScope::All).await?;
+
+        let unrestricted = self.catalog.fully_cleared_reader();
+        let follow_copies = move |records: &VisibleRecords<'_>| {
+            let mut found = BTreeMap::new();
+            for (item, occurrences) in &stored {
+                let mut current = Occurrences {
+                    alerts: Vec::new(),
+                    has_erased: occurrences.has_erased,
+                };
+                for alert in &occurrences.alerts {
+                    current.alerts.extend(records.current_versions(alert)?);
+                }
+                found.insert(item.clone(), current);
+            }
+
+            Ok(found)
+        };
+        unrestricted.read_unaudited(follow_copies).await
+    }
+
     /// Returns the occurrences of each of `items`. The read is not audited.
-    pub(crate) async fn occurrences(
+    pub(super) async fn occurrences(
         &self,
         items: BTreeSet<String>,
         scope: ImportScope,
@@ -155,11 +190,50 @@ impl RecordReader {
                     continue;
                 };
                 for item in items {
-                    holders.0.entry(item).or_default().push(alert.clone());
+                    holders.by_item.entry(item).or_default().push(alert.clone());
                 }
             }
 
             Ok(holders)
+        })
+        .await
+    }
+
+    /// Like [`RecordReader::holders`], but a readdressed alert is replaced by the copies that stand for it.
+    pub(crate) async fn current_holders(
+        &self,
+        items: BTreeSet<u64>,
+        scope: ImportScope,
+    ) -> Result<Holders, ServiceError> {
+        let holders = self.holders(items, scope).await?;
+        let mut alerts = holders.by_item.values().flatten();
+        if alerts.all(|alert| alert.status != AlertStatus::Superseded) {
+            return Ok(holders);
+        }
+
+        self.read_unaudited(move |records| {
+            let mut current = Holders::default();
+            let mut replacements = BTreeMap::new();
+            for (item, alerts) in &holders.by_item {
+                for alert in alerts {
+                    if let Entry::Vacant(entry) = replacements.entry(alert.id) {
+                        entry.insert(records.current_versions(alert)?);
+                    }
+
+                    for version in &replacements[&alert.id] {
+                        if version.id != alert.id {
+                            current.origins.insert(version.id, alert.audience.clone());
+                        }
+                        current
+                            .by_item
+                            .entry(*item)
+                            .or_default()
+                            .push(version.clone());
+                    }
+                }
+            }
+
+            Ok(current)
         })
         .await
     }
@@ -189,7 +263,7 @@ impl RecordReader {
     }
 
     /// Applies `select` to each active alert that this member has imported, unless it is known to fail one of
-    /// `conditions`. The reads are not audited.
+    /// `conditions`. A readdressed copy counts too. The reads are not audited.
     pub(crate) async fn scan_imported<T: Send + 'static>(
         &self,
         scope: ImportScope,
@@ -200,7 +274,10 @@ impl RecordReader {
         self.read_unaudited(move |records| {
             let is_candidate = |row: &ListRow| {
                 is_imported(row, member)
-                    && !row.summary.status.is_terminal()
+                    && matches!(
+                        row.summary.status,
+                        AlertStatus::Active | AlertStatus::Superseded
+                    )
                     && (scope == ImportScope::All || is_warning(row))
             };
             let matches = records.match_keywords(&conditions, is_candidate);
@@ -211,12 +288,66 @@ impl RecordReader {
             let mut selected = Vec::new();
             for record in active {
                 records.request.check()?;
-                selected.extend(load(records, record)?.and_then(|alert| select(&alert)));
+                let Some(alert) = load(records, record)? else {
+                    continue;
+                };
+
+                let mut versions = records.current_versions(&alert)?;
+                versions.retain(|version| !version.status.is_terminal());
+                selected.extend(versions.iter().filter_map(|version| select(version)));
             }
 
             Ok(selected)
         })
         .await
+    }
+}
+
+impl VisibleRecords<'_> {
+    /// Returns the store, in which nothing is filtered by the caller's clearance.
+    pub(crate) fn unchecked_store(&self) -> anyhow::Result<(&Views, Rc<Snapshot>)> {
+        Ok((self.views, self.snapshot()?))
+    }
+
+    /// Returns the summary of a stored record, whatever its label.
+    pub(crate) fn unchecked_summary(&self, record: RecordId) -> Option<Summary> {
+        self.lock_listing().get(record).map(|row| row.summary)
+    }
+
+    /// Returns a readdressed `copy` as the alert with `external_id` and with all its indicators, if the caller sees it.
+    pub(crate) fn as_item(
+        &self,
+        mut copy: AlertView,
+        external_id: &str,
+    ) -> anyhow::Result<Option<AlertView>> {
+        if !self.shows(copy.tlp) {
+            return Ok(None);
+        }
+
+        copy.inline_parts(self.views.part_views(&*self.snapshot()?, &copy)?);
+        copy.external_id = Some(external_id.to_owned());
+        Ok(Some(copy))
+    }
+
+    /// Returns the visible copies that stand for the imported `alert`, or that alert itself if there are none.
+    pub(crate) fn current_versions(
+        &self,
+        alert: &Arc<AlertView>,
+    ) -> anyhow::Result<Vec<Arc<AlertView>>> {
+        let mut versions = Vec::new();
+        if alert.status == AlertStatus::Superseded
+            && let Some(external_id) = &alert.external_id
+        {
+            let snapshot = self.snapshot()?;
+            for copy in current_copies(self.views, &snapshot, alert.owner, alert.id, Some(alert))? {
+                versions.extend(self.as_item(copy, external_id)?.map(Arc::new));
+            }
+        }
+
+        if versions.is_empty() {
+            versions.push(alert.clone());
+        }
+        Ok(versions)
     }
 }
 

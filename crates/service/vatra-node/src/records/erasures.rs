@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 
 use vatra_api_types::{
-    Delivery, Erasure, ErasureConfirmation, IfMatch, NodeReach, OpenDeletions, Reachability,
-    ServiceError, ServiceErrorKind,
+    Delivery, ErasedVersions, Erasure, ErasureConfirmation, IfMatch, NodeReach, OpenDeletions,
+    Reachability, ServiceError, ServiceErrorKind,
 };
 use vatra_core::local::LocalOp;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::keys::SignatureBytes;
 use vatra_protocol::{ChangeId, MemberCode, RecordId, RecordPrefix};
+use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::AlertView;
 
 use super::Records;
 use crate::health::deletions::open_deletions;
@@ -30,6 +33,63 @@ impl Records {
             IfMatch::default(),
         )
         .await?;
+        Ok(())
+    }
+
+    /// Erases `record` and, if `versions` says so, its other versions. Returns the IDs of those.
+    ///
+    /// Without `versions`, this fails for an alert that has replaced another, because that has the same text.
+    pub async fn erase_versions(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        reason: String,
+        versions: Option<ErasedVersions>,
+    ) -> Result<Vec<RecordId>, ServiceError> {
+        let reader = self.catalog.reader(caller);
+        let found = reader
+            .unchecked_versions(self.context.member, record)
+            .await?;
+        let others = match versions {
+            Some(ErasedVersions::All) => [found.earlier, found.later].concat(),
+            None if !found.earlier.is_empty() => {
+                return Err(choice_error(caller, record, &found.earlier));
+            }
+            Some(ErasedVersions::This) | None => Vec::new(),
+        };
+
+        for alert in &others {
+            if !caller.is_cleared_for(alert.tlp) {
+                let detail = "another version of the alert is above the clearance of this token";
+                return Err(ServiceError::forbidden(detail)
+                    .with_field("versions")
+                    .with_remedy(
+                        "use a token with a higher clearance, or erase only this version",
+                    ));
+            }
+            self.check_addressable(caller, alert.audience.as_ref())?;
+        }
+
+        // The named record goes last, so that the request can be repeated after a failure.
+        let others = Vec::from_iter(others.iter().map(|alert| alert.id));
+        for &id in others.iter().chain([&record]) {
+            self.erase(caller, id, reason.clone()).await?;
+        }
+        Ok(others)
+    }
+
+    /// Erases an alert that its source has restricted, and audits that. See [`LocalOp::EraseRestricted`].
+    pub(crate) async fn erase_restricted(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        status: AlertStatus,
+    ) -> Result<(), ServiceError> {
+        let op = LocalOp::EraseRestricted { record, status };
+        self.submit(caller, op, IfMatch::default()).await?;
+
+        let event = AuditEvent::done(caller.actor(), "erase", vec![record.to_string()]);
+        self.context.audit().record(event);
         Ok(())
     }
 
@@ -130,8 +190,26 @@ impl Records {
             confirmed: members.iter().filter(|member| member.confirmed).count(),
             members,
             deletion: statements.deletion,
+            other_versions: Vec::new(),
         })
     }
+}
+
+/// Returns the refusal to guess whether the `earlier` versions of `record` are to be erased too.
+fn choice_error(caller: &Caller, record: RecordId, earlier: &[AlertView]) -> ServiceError {
+    let readable = earlier.iter().filter(|it| caller.is_cleared_for(it.tlp));
+    let ids = Vec::from_iter(readable.map(|alert| alert.id.to_string()));
+
+    let mut detail = format!("alert {record} has earlier versions that can hold the same text");
+    if !ids.is_empty() {
+        detail = format!("{detail}: {}", ids.join(", "));
+    }
+    ServiceError::new(ServiceErrorKind::Conflict, detail)
+        .with_field("versions")
+        .with_remedy(
+            "pass --all-versions to erase them too, or --only-this to keep them; in the API, set versions to \
+             \"all\" or \"this\"",
+        )
 }
 
 /// Summarises whether the `nodes` of a member have received the erase statements.

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
+use vatra_core::WITHHELD;
 use vatra_core::local::{LocalOp, UpsertOptions};
 use vatra_formats::identity::is_list;
 use vatra_formats::import::alertmanager;
+use vatra_formats::import::cap::Lineage;
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 use vatra_runtime::caller::Caller;
@@ -16,10 +18,12 @@ use vatra_schema::RecordKind;
 use vatra_schema::change::{Create, IdSeed, Initiator, record_id};
 use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::{AlertKind, Tlp};
+use vatra_schema::view::AttentionLevel;
 
 use super::labels::LabelAudit;
 use super::{ItemKey, Records, check_clearance, nonce, probes};
 use crate::context::Queue;
+use crate::desk::Notice;
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
 const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
@@ -27,9 +31,8 @@ const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 /// Time since its last edit after which a polled list is refreshed when it is delivered unchanged: one day.
 const LIST_REFRESH_AGE_MS: u64 = 24 * 3_600_000;
 
-/// Remedy for a polled list whose source has other readers, or a lower label, than its alerts.
-const POLLED_LIST_REMEDY: &str =
-    "add the source under another name, remove this one, and cancel its alerts";
+/// Minimum interval between the notices about one alert that is not urgent and lacks a version of its source: one day.
+const WITHHELD_NOTICE_INTERVAL_MS: u64 = 24 * 3_600_000;
 
 /// Request to create an alert.
 #[derive(Clone, Debug)]
@@ -97,6 +100,7 @@ impl Records {
             .checked_op(caller, alert, &mut CallCache::default())
             .await?;
 
+        let record = op.record(self.context.member);
         let audit = PublicationAudit::begin(self, caller, std::slice::from_ref(&op));
         let mut result = self.submit(caller, op, if_match).await;
         audit.end(std::slice::from_ref(&result));
@@ -106,8 +110,9 @@ impl Records {
         }
         if let Some(label_audit) = label_audit {
             label_audit.end(result.as_ref());
-            self.name_laxer_versions(&mut result).await;
+            self.name_laxer_versions(record, &mut result).await;
         }
+        self.report_withheld(caller, &mut result).await;
         result
     }
 
@@ -128,7 +133,8 @@ impl Records {
             match self.checked_op(caller, alert, &mut cache).await {
                 Ok(checked) => {
                     if let Some(label_audit) = checked.label_audit {
-                        label_audits.push((ops.len(), label_audit));
+                        let record = checked.op.record(self.context.member);
+                        label_audits.push((ops.len(), record, label_audit));
                     }
                     ops.push(checked.op);
                     left_out.push(checked.left_out);
@@ -162,10 +168,12 @@ impl Records {
             if let Ok(written) = result {
                 written.without_key.extend(members);
             }
+            self.report_withheld(caller, result).await;
         }
-        for (index, label_audit) in label_audits {
+        for (index, record, label_audit) in label_audits {
             label_audit.end(submitted[index].as_ref());
-            self.name_laxer_versions(&mut submitted[index]).await;
+            self.name_laxer_versions(record, &mut submitted[index])
+                .await;
         }
 
         let mut submitted = submitted.into_iter();
@@ -176,13 +184,81 @@ impl Records {
         results.collect()
     }
 
-    /// Adds to the `result` of a change of label the versions of that alert which stay readable under a lower one.
-    async fn name_laxer_versions(&self, result: &mut Result<WriteResult, ServiceError>) {
+    /// Stores `notice` for this member's desks, unless it exists or was erased.
+    pub(crate) async fn notify_desk(
+        &self,
+        caller: &Caller,
+        notice: Notice,
+    ) -> Result<(), ServiceError> {
+        let member = self.context.member;
+        let op = create_op(member, notice.into_note(member))?;
+        if self.catalog.unchecked_summary(op.record(member)).is_some() {
+            return Ok(());
+        }
+
+        match self.submit(caller, op, IfMatch::default()).await {
+            Err(error) if error.kind != ServiceErrorKind::Gone => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells the desk if the write with this `result` has withheld a source's new content from a readdressed copy.
+    async fn report_withheld(
+        &self,
+        caller: &Caller,
+        result: &mut Result<WriteResult, ServiceError>,
+    ) {
+        let Ok(written) = result else {
+            return;
+        };
+        let (withheld, fields): (Vec<&str>, Vec<&str>) = written
+            .kept
+            .iter()
+            .map(String::as_str)
+            .partition(|it| *it == WITHHELD);
+        if withheld.is_empty() {
+            return;
+        }
+        let Some(summary) = self.catalog.unchecked_summary(written.id) else {
+            return;
+        };
+
+        // A feed can change at every poll, so only an urgent alert gets a notice for each version.
+        let id = written.id;
+        let is_urgent = summary.attention == AttentionLevel::Urgent;
+        let occasion = if is_urgent {
+            written.position.0
+        } else {
+            wall().0 / WITHHELD_NOTICE_INTERVAL_MS
+        };
+        let notice = Notice {
+            cause: format!("withheld {id} {is_urgent} {occasion}"),
+            alert: Some(id),
+            tlp: summary.tlp,
+            is_urgent,
+            text: format!(
+                "The source of alert {id} has changed its {}. The alert was readdressed to readers for whom that \
+                 version is not meant, so it was not updated. Read the source, and update the alert by hand.",
+                fields.join(", ")
+            ),
+            tags: Vec::new(),
+        };
+        if let Err(error) = self.notify_desk(caller, notice).await {
+            *result = Err(error);
+        }
+    }
+
+    /// Adds to the `result` of a change of label the versions of `record` which stay readable under a lower one.
+    async fn name_laxer_versions(
+        &self,
+        record: RecordId,
+        result: &mut Result<WriteResult, ServiceError>,
+    ) {
         let Ok(written) = result else {
             return;
         };
 
-        match self.catalog.unchecked_laxer_versions(written.id).await {
+        match self.catalog.unchecked_laxer_versions(record).await {
             Ok(versions) => written.still_readable = versions,
             Err(error) => *result = Err(error),
         }
@@ -214,7 +290,6 @@ impl Records {
         check_not_reserved(&alert)?;
 
         let tlp = alert.draft.tlp;
-        let is_polled = is_polled_list(&alert.draft);
         let op = create_op(member, alert)?;
 
         let mut label_audit = None;
@@ -241,11 +316,7 @@ impl Records {
         }
 
         if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
-            match self.check_not_widened(caller, create, tlp, cache) {
-                // A readdressed copy would keep blocking the values that the list drops later.
-                Err(error) if is_polled => return Err(error.with_remedy(POLLED_LIST_REMEDY)),
-                result => result?,
-            }
+            self.check_not_widened(caller, create, tlp, cache)?;
         }
 
         Ok(CheckedOp {
@@ -397,9 +468,7 @@ fn widening_error(
         format!("alert {record} has this external id with tlp {label} and the audience {members}");
     ServiceError::forbidden(detail)
         .with_field("audience")
-        .with_remedy(
-            "use the same label and audience, or make a copy that gets no updates with `vatra alert readdress`",
-        )
+        .with_remedy("use the same label and audience, or change them with `vatra alert readdress`")
 }
 
 fn is_polled_list(draft: &AlertDraft) -> bool {
@@ -412,6 +481,7 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
     let mut options = UpsertOptions {
         is_partial: alert.draft.source_partial,
         records_ending: alert.on_existing == OnExisting::Update,
+        has_message_timeline: Lineage::of_draft(&alert.draft).is_some(),
         ..UpsertOptions::default()
     };
     if let OnExisting::Import { only, takes_over } = alert.on_existing {

@@ -16,15 +16,18 @@ mod gateways;
 mod links;
 mod news;
 mod pages;
+mod polled;
 mod rebuilds;
 mod receivers;
 mod refusals;
 mod relays;
+mod restrictions;
 mod ringing;
 mod scenarios;
 mod sinks;
 mod sources;
 mod subscribers;
+mod versions;
 mod warnings;
 
 use std::ops::Range;

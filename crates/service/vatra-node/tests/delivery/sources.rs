@@ -17,6 +17,7 @@ use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use crate::exports::entries;
 use crate::federation::{Federation, admin, edit, view};
+use crate::polled::alerts;
 use crate::receivers::read_until;
 use crate::{advance, in_paused_time, within};
 
@@ -126,7 +127,7 @@ impl Feed {
     }
 }
 
-async fn respond(stream: TcpStream, body: String) -> io::Result<()> {
+pub(crate) async fn respond(stream: TcpStream, body: String) -> io::Result<()> {
     let mut connection = BufReader::new(stream);
     read_until(&mut connection, "\r\n\r\n").await?;
 
@@ -226,23 +227,6 @@ fn list_may_lose_half_or_ten_of_its_values_without_review_but_not_all() {
 }
 
 #[test]
-fn warning_about_a_restricted_value_outlasts_the_next_version() {
-    alone_in_paused_time(async {
-        let feed = Feed::start(event(0, "tlp:clear"), json!({"format": "misp"})).await;
-        assert_eq!(feed.value_count().await, 1);
-
-        for version in [1, 2] {
-            feed.poll(event(version, "tlp:red")).await;
-            assert_eq!(feed.value_count().await, 0);
-
-            let problems = json!(feed.status().problems).to_string();
-            assert!(problems.contains("vatra erase"), "{problems}");
-            assert!(!problems.contains("victim.example"), "{problems}");
-        }
-    });
-}
-
-#[test]
 fn source_is_not_warned_about_an_alert_above_its_label() {
     alone_in_paused_time(async {
         let feed = Feed::start(event(0, "tlp:clear"), json!({"format": "misp"})).await;
@@ -257,7 +241,7 @@ fn source_is_not_warned_about_an_alert_above_its_label() {
 }
 
 #[test]
-fn restricted_stix_indicators_are_found_in_the_alert_of_their_earlier_label() {
+fn restricted_stix_indicators_are_erased_with_the_alert_of_their_earlier_label() {
     let bundle = |label: &str| {
         let indicators = [1, 2].map(|number| {
             json!({
@@ -272,8 +256,7 @@ fn restricted_stix_indicators_are_found_in_the_alert_of_their_earlier_label() {
         let feed = Feed::start(bundle("tlp:clear"), json!({"format": "stix"})).await;
         feed.poll(bundle("tlp:red")).await;
 
-        let problems = json!(feed.status().problems).to_string();
-        assert!(problems.contains("remains in the history"), "{problems}");
+        assert!(alerts(&feed.federation.node(0)).await.is_empty());
     });
 }
 

@@ -76,6 +76,7 @@ const SITE_PAGES = {
   no_pager_address: '#/integrations',
   page_failed: '#/integrations',
   feed_failed: '#/integrations',
+  source_notice: '#/integrations',
   node_failed: '#/mesh',
   pages_held: '#/mesh',
   wrong_clock: '#/mesh',

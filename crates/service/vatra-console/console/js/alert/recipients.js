@@ -202,7 +202,9 @@ export const warnStillReadable = ids =>
       { class: 'prompt', 'aria-label': t('readdress.stillReadable') },
       [
         h('p', t('readdress.stillReadable')),
-        ids.map(id => h('p', h('code', `vatra erase ${id} --reason TEXT`))),
+        ids.map(id =>
+          h('p', h('code', `vatra erase ${id} --only-this --reason TEXT`)),
+        ),
         h(
           'p',
           { class: 'reason' },

@@ -198,6 +198,8 @@ export function headline(item) {
       return t('attention.pageFailed');
     case 'feed_failed':
       return t('attention.feedFailed');
+    case 'source_notice':
+      return t('attention.sourceNotice');
     case 'node_failed':
       return t('attention.nodeFailed');
     case 'pages_held':

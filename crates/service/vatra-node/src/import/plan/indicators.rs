@@ -62,14 +62,14 @@ impl Planner<'_> {
             let keeps_handling = !is_active || draft.handling.iter().all(is_covered);
             if stands_for_them
                 && keeps_handling
-                && alert.audience == self.audience
+                && self.is_for_audience(alert)
                 && self.may_disclose(draft, alert)
             {
                 held_elsewhere.extend(by_id(alert).into_keys());
             }
         }
 
-        for alert in same.iter().filter(|alert| alert.audience == self.audience) {
+        for alert in same.iter().filter(|alert| self.is_for_audience(alert)) {
             let stored = by_id(alert);
             held_elsewhere.retain(|id| !stored.contains_key(id));
             for indicator in &mut draft.indicators {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
+use vatra_formats::identity::RELISTED_SUFFIX;
 use vatra_formats::import::cap::{Lineage, Role};
 use vatra_protocol::{Class, WallMs};
 use vatra_runtime::errors::service_error;
@@ -12,9 +13,7 @@ use vatra_schema::enums::{AlertKind, AlertStatus, Handling, Severity};
 use vatra_schema::view::AlertView;
 
 use super::languages::keep_language;
-use super::{
-    Doubt, Plan, Planner, Step, amendment, areas, erased_error, is_readdressed, was_absent,
-};
+use super::{Doubt, Plan, Planner, Step, amendment, areas, erased_error, was_absent};
 
 /// An alert that shares a message with the one that is being imported.
 struct Relative<'a> {
@@ -58,7 +57,11 @@ impl Relative<'_> {
     /// Returns whether `draft` is more than what a person has ended by ending this alert.
     fn is_exceeded_by(&self, draft: &AlertDraft) -> bool {
         let has_new_areas = !areas::subtract(&draft.areas, &self.alert.areas).is_empty();
-        !is_readdressed(self.alert)
+
+        // A person has replaced the alert, and nothing is known about the replacement.
+        let is_replaced =
+            self.alert.status == AlertStatus::Superseded && !self.lineage.is_ended_by_sender();
+        !is_replaced
             && (draft.severity > self.alert.severity || !self.has_same_event || has_new_areas)
     }
 
@@ -258,7 +261,7 @@ impl Planner<'_> {
 
                 (
                     it.has_applied(message),
-                    it.alert.audience == self.audience || is_its_note,
+                    self.is_for_audience(it.alert) || is_its_note,
                     it.has_same_event,
                     it.overlaps,
                     is_repeated,
@@ -282,9 +285,23 @@ impl Planner<'_> {
                 {
                     plan.steps.push(Step::Publish(Box::new(draft)))
                 }
+                Some(it) if self.moves_alerts && !self.is_for_audience(it.alert) => {
+                    // An earlier message that is read again must not become the content of the successor.
+                    if it.lineage.sent <= message.sent {
+                        self.check_movable(it.alert)?;
+                        let mut successor = it.continue_with(draft);
+                        successor.tlp = successor.tlp.max(it.alert.tlp);
+                        let external_id = successor.external_id.get_or_insert_default();
+                        external_id.push_str(RELISTED_SUFFIX);
+
+                        replaced.retain(|other| other.alert.id != it.alert.id);
+                        plan.steps.push(Step::Publish(Box::new(successor)));
+                        plan.steps.push(self.supersede(it.alert));
+                    }
+                }
                 Some(it) => {
                     replaced.retain(|other| {
-                        other.alert.id != it.alert.id || it.alert.audience != self.audience
+                        other.alert.id != it.alert.id || !self.is_for_audience(it.alert)
                     });
                     plan.steps
                         .push(Step::Publish(Box::new(it.continue_with(draft))));
@@ -373,7 +390,6 @@ impl Planner<'_> {
             }
         };
         plan.refusal = Some(refusal);
-        plan.is_readdressed = ended.iter().any(|it| is_readdressed(it.alert));
         plan
     }
 
@@ -401,7 +417,6 @@ impl Planner<'_> {
         if is_all_clear && has_known_event {
             ended.retain(|it| it.has_same_event);
         }
-        plan.is_readdressed = ended.iter().any(|it| is_readdressed(it.alert));
 
         let overlaps = ended.iter().any(|it| it.overlaps);
         ended.retain(|it| it.is_active());
@@ -427,7 +442,7 @@ impl Planner<'_> {
 
             let replaces_text = ended.len() == 1
                 && !draft.areas.is_empty()
-                && alert.audience == self.audience
+                && self.is_for_audience(&alert)
                 && self.may_disclose(draft, &alert);
             if !change.areas.is_empty() {
                 // The warning stays current, so it keeps its date.
@@ -486,7 +501,6 @@ impl Planner<'_> {
         Plan {
             refusal: Some(refusal),
             link: Some(Box::new(link)),
-            is_readdressed: ended.is_some_and(is_readdressed),
             ..Plan::default()
         }
     }

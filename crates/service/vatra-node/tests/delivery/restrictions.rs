@@ -1,0 +1,378 @@
+//! Sources that restrict what they have published: raised labels, automatic erasures, and their bounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use vatra_protocol::RecordId;
+use vatra_schema::enums::Tlp;
+
+use crate::federation::{edit, view};
+use crate::polled::{Site, alerts, document, event, id_of, iid_of, notices, single, values_of};
+use crate::sources::alone_in_paused_time;
+use crate::{advance, seeds};
+
+const GREEN: &str = "tlp:green";
+const RED: &str = "tlp:red";
+const AUDIENCES: [Option<&[&str]>; 4] = [None, Some(&["LT"]), Some(&["PL"]), Some(&["LT", "PL"])];
+
+/// Returns whether each of the desk's notices is urgent.
+async fn urgencies(site: &Site) -> Vec<bool> {
+    let items = notices(&site.node()).await;
+    items.iter().map(|item| item.urgent).collect()
+}
+
+#[test]
+fn restricted_event_is_erased_with_its_copies_until_its_source_releases_it() {
+    for audience in &AUDIENCES[..2] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim"])).await;
+            site.configure(*audience, json!({})).await;
+            let original = id_of(&site.current().await);
+            site.readdress(original, json!({"audience": ["PL"]})).await;
+
+            site.poll(single(1, RED, &["victim"])).await;
+            assert!(alerts(&site.node()).await.is_empty());
+            assert_eq!(urgencies(&site).await, [false]);
+
+            site.poll(single(2, GREEN, &["victim"])).await;
+            assert_ne!(id_of(&site.current().await), original);
+        });
+    }
+}
+
+#[test]
+fn restricted_value_is_erased_once_a_day_and_the_rest_stays_as_people_left_it() {
+    for audience in &AUDIENCES[..2] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim", "clinic", "a", "b"])).await;
+            site.configure(*audience, json!({})).await;
+            let first = site.current().await;
+            let removal = json!({"indicators": {"remove": [iid_of(&first, "clinic")]}});
+            assert!(edit(&site.node(), id_of(&first), removal).await);
+
+            // The value is only in the history when its source restricts it.
+            site.poll(single(1, GREEN, &["clinic", "a", "b"])).await;
+            site.poll(single(2, GREEN, &["victim tlp:red", "clinic", "a", "b"]))
+                .await;
+            assert!(view(&site.node(), id_of(&first)).await.is_none());
+            let second = site.current().await;
+            assert_eq!(values_of(&second), ["a", "b"].map(String::from).into());
+
+            site.poll(single(3, GREEN, &["a tlp:red", "b"])).await;
+            assert_eq!(site.current().await["id"], second["id"]);
+            assert_eq!(urgencies(&site).await, [true, false]);
+        });
+    }
+}
+
+#[test]
+fn ended_alert_is_erased_and_stays_ended() {
+    alone_in_paused_time(async {
+        let site = Site::start(1, single(0, GREEN, &["victim", "a"])).await;
+        site.configure(None, json!({})).await;
+        let id = id_of(&site.current().await);
+        assert!(edit(&site.node(), id, json!({"status": "cancelled"})).await);
+
+        site.poll(single(1, GREEN, &["victim tlp:red", "a"])).await;
+        site.configure(Some(&["LT"]), json!({})).await;
+        assert!(alerts(&site.node()).await.is_empty());
+    });
+}
+
+#[test]
+fn label_is_raised_where_the_source_permits_the_readers() {
+    for (audience, tlp, before, after) in [
+        (AUDIENCES[0], "clear", "clear", "green"),
+        (AUDIENCES[1], "amber+strict", "green", "amber"),
+    ] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, &format!("tlp:{before}"), &["a"])).await;
+            site.configure(audience, json!({"tlp": tlp})).await;
+
+            let mut unpublished = event(0, 1, &format!("tlp:{after}"), &["a"]);
+            unpublished["Event"]["published"] = json!(false);
+            site.poll(document([unpublished])).await;
+            assert_eq!(site.current().await["tlp"], after);
+        });
+    }
+}
+
+#[test]
+fn only_a_stated_level_in_a_newer_version_erases() {
+    let mut private = event(0, 6, GREEN, &["a"]);
+    private["Event"]["distribution"] = json!(0);
+
+    for (version, expected) in [
+        (event(0, 6, "other", &["a"]), &[][..]),
+        (event(0, 6, "tlp:purple", &["a"]), &[true]),
+        (event(0, 6, GREEN, &["a tlp:purple"]), &[true]),
+        (event(0, 4, RED, &["a"]), &[]),
+        (event(0, 5, RED, &["a"]), &[true]),
+        (private, &[true]),
+    ] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(5, GREEN, &["a"])).await;
+            site.configure(None, json!({})).await;
+            let id = site.current().await["id"].clone();
+
+            site.poll(document([version])).await;
+            site.configure(None, json!({"tlp": "clear"})).await;
+            assert_eq!(site.current().await["id"], id);
+            assert_eq!(urgencies(&site).await, expected);
+        });
+    }
+}
+
+#[test]
+fn desk_decides_beyond_ten_erasures_and_for_a_reviewed_source() {
+    for (has_review, remaining) in [(false, 2), (true, 12)] {
+        alone_in_paused_time(async {
+            let events =
+                |version, label| document((0..12).map(|it| event(it, version, label, &["a"])));
+            let site = Site::start(1, events(0, GREEN)).await;
+            site.configure(None, json!({})).await;
+            site.configure(None, json!({"review": has_review})).await;
+
+            site.poll(events(1, RED)).await;
+            assert_eq!(site.active().await.len(), remaining);
+            let urgent = urgencies(&site).await.into_iter().filter(|it| *it);
+            assert_eq!(urgent.count(), remaining.min(10));
+        });
+    }
+}
+
+#[test]
+fn import_that_a_sibling_delivers_late_is_erased_too() {
+    alone_in_paused_time(async {
+        let mut site = Site::start(3, document([event(1, 0, GREEN, &["other"])])).await;
+        site.configure(None, json!({"interval_seconds": 5})).await;
+        let events = |version, label| {
+            document([
+                event(0, version, label, &["victim"]),
+                event(1, 0, GREEN, &["other"]),
+            ])
+        };
+
+        // Both parts poll, but one of them has stopped before the source restricts the event.
+        let poller = site.node().sources().list().remove(0).polled_by.unwrap();
+        let is_poller = |it: &usize| site.federation.node(*it).config().name == poller;
+        let cut_off = (0..3).find(is_poller).unwrap();
+        site.federation.isolate(cut_off);
+        site.body.send_replace(events(0, GREEN));
+        advance(6).await;
+        assert_eq!(alerts(&site.federation.node(cut_off)).await.len(), 2);
+
+        site.federation.stop(cut_off).await;
+        site.body.send_replace(events(1, RED));
+        advance(60).await;
+        site.federation.heal().await;
+        advance(60).await;
+        assert_eq!(alerts(&site.federation.author()).await.len(), 1);
+    });
+}
+
+/// What a source says about one event.
+struct Event {
+    label: Tlp,
+    /// Whether each value is TLP:RED.
+    values: BTreeMap<String, bool>,
+    version: u64,
+    was_restricted: bool,
+}
+
+/// A random history of a source's labels and audiences, with partitions and failover.
+struct History {
+    site: Site,
+    events: Vec<Event>,
+    audience: Option<&'static [&'static str]>,
+    /// The event of each alert that a node has shown, and the values that it has had.
+    seen: BTreeMap<RecordId, (usize, BTreeSet<String>)>,
+    stopped: Option<usize>,
+}
+
+impl History {
+    const SITE_SIZE: usize = 3;
+
+    async fn start(random: &mut StdRng) -> History {
+        let new_event = |number| Event {
+            label: Tlp::Green,
+            values: (0..3)
+                .map(|it| (format!("e{number}v{it}"), false))
+                .collect(),
+            version: 0,
+            was_restricted: false,
+        };
+        let mut history = History {
+            site: Site::start(History::SITE_SIZE, String::new()).await,
+            events: (0..4).map(new_event).collect(),
+            audience: None,
+            seen: BTreeMap::new(),
+            stopped: None,
+        };
+
+        history.serve();
+        history.replace_source(random).await;
+        history
+    }
+
+    fn serve(&self) {
+        let events = self.events.iter().enumerate().map(|(number, it)| {
+            let tagged = |(value, is_red): (&String, &bool)| match is_red {
+                true => format!("{value} {RED}"),
+                false => value.clone(),
+            };
+            let values = Vec::from_iter(it.values.iter().map(tagged));
+            let values = Vec::from_iter(values.iter().map(String::as_str));
+            event(number, it.version, &format!("tlp:{}", it.label), &values)
+        });
+        self.site.body.send_replace(document(events));
+    }
+
+    async fn heal(&mut self) {
+        self.site.federation.heal().await;
+        self.stopped = None;
+        self.wait(30).await;
+    }
+
+    async fn replace_source(&mut self, random: &mut StdRng) {
+        self.heal().await;
+        self.audience = *AUDIENCES.choose(random).unwrap();
+        let settings = json!({"interval_seconds": 5});
+        self.site.configure(self.audience, settings).await;
+    }
+
+    async fn step(&mut self, random: &mut StdRng) {
+        let node = random.random_range(0..History::SITE_SIZE);
+
+        // The last event is never restricted.
+        let number = random.random_range(0..self.events.len() - 1);
+        let event = &mut self.events[number];
+        match random.random_range(0..10) {
+            0..3 => {
+                let labels = [Tlp::Clear, Tlp::Green, Tlp::Green, Tlp::Amber, Tlp::Red];
+                event.label = *labels.choose(random).unwrap();
+                event.was_restricted |= event.label > Tlp::Green;
+                event.version += 1;
+            }
+            3..5 => {
+                let value = format!("e{number}v{}", random.random_range(1..5));
+                let is_red = event.values.contains_key(&value);
+                event.values.insert(value, is_red);
+                event.was_restricted |= is_red;
+                event.version += 1;
+            }
+            5 => self.replace_source(random).await,
+            6 => self.site.federation.isolate(node),
+            7 => self.site.federation.split(node),
+            8 if self.stopped.is_none() => {
+                self.site.federation.crash(node).await;
+                self.stopped = Some(node);
+            }
+            _ => self.heal().await,
+        }
+
+        self.serve();
+        self.wait(random.random_range(1..25)).await;
+    }
+
+    /// Lets time pass, and notes what the nodes show meanwhile. No source polls twice within one interval.
+    async fn wait(&mut self, seconds: u64) {
+        for _ in 0..seconds.div_ceil(4) {
+            advance(4).await;
+            for node in self.site.federation.running_nodes() {
+                for alert in alerts(&node).await {
+                    let unseen = (number_of(&alert), BTreeSet::new());
+                    let (_, values) = self.seen.entry(id_of(&alert)).or_insert(unseen);
+                    values.extend(values_of(&alert));
+                }
+            }
+        }
+    }
+
+    fn accepts(&self, event: &Event) -> bool {
+        event.label <= self.audience.map_or(Tlp::Green, |_| Tlp::Amber)
+    }
+
+    /// Returns the violations, once the nodes agree.
+    async fn check(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        let own = self.site.node();
+        let mut requests = notices(&own).await;
+        requests.retain(|item| item.urgent);
+        let requests = json!(requests).to_string();
+
+        let mut nodes = self.site.federation.running_nodes();
+        nodes.push(self.site.federation.author());
+        for node in nodes {
+            for alert in alerts(&node).await {
+                let id = id_of(&alert);
+                let event = &self.events[number_of(&alert)];
+                let mut values = self.seen[&id].1.iter();
+
+                // The values of an event that is refused are not read.
+                let has_red_value = self.accepts(event) && values.any(|it| event.values[it]);
+                let is_restricted = label_of(&alert) < event.label || has_red_value;
+                if is_restricted && !requests.contains(&id.to_string()) {
+                    violations.push(format!("{} can be read: {alert}", event.label));
+                }
+            }
+        }
+
+        for (id, (number, _)) in &self.seen {
+            if !self.events[*number].was_restricted && view(&own, *id).await.is_none() {
+                violations.push(format!("{id} of event {number} was erased"));
+            }
+        }
+
+        let active = self.site.active().await;
+        for (number, event) in self.events.iter().enumerate() {
+            let its_alerts = Vec::from_iter(active.iter().filter(|it| number_of(it) == number));
+            let allowed = event.values.iter().filter(|(_, is_red)| !**is_red);
+            let allowed = BTreeSet::from_iter(allowed.map(|(value, _)| value.clone()));
+
+            // A label is never lowered, so such an alert cannot follow an unsealed source.
+            let is_stuck =
+                self.audience.is_none() && its_alerts.iter().any(|it| label_of(it) > Tlp::Green);
+            let is_current = matches!(its_alerts[..], [only] if values_of(only) == allowed);
+            if self.accepts(event) && !is_stuck && !is_current {
+                violations.push(format!(
+                    "event {number} has {allowed:?}, but not {}",
+                    json!(its_alerts)
+                ));
+            }
+        }
+
+        violations
+    }
+}
+
+fn number_of(alert: &Value) -> usize {
+    let title = alert["title"].as_str().unwrap();
+    title.trim_start_matches("Event ").parse().unwrap()
+}
+
+fn label_of(alert: &Value) -> Tlp {
+    Tlp::find(alert["tlp"].as_str().unwrap()).unwrap()
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_history_of_labels_and_audiences_leaks_or_erases_too_much() {
+    for seed in seeds(0..3) {
+        alone_in_paused_time(async {
+            let random = &mut StdRng::seed_from_u64(seed);
+            let mut history = History::start(random).await;
+            for _ in 0..20 {
+                history.step(random).await;
+            }
+
+            history.heal().await;
+            history.wait(40).await;
+            let violations = history.check().await;
+            assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+        });
+    }
+}

@@ -1,0 +1,260 @@
+//! Alerts that were readdressed, or whose source has other readers now, and that are still the same alert.
+
+use serde_json::{Value, json};
+use vatra_api_types::{ErasedVersions, IfMatch, WriteResult};
+use vatra_protocol::WallMs;
+use vatra_runtime::clock::wall;
+use vatra_schema::draft::AlertDraft;
+
+use crate::federation::{admin, edit, publish, view};
+use crate::polled::{Site, alerts, document, event, id_of, iid_of, notices, single, values_of};
+use crate::sources::alone_in_paused_time;
+
+const GREEN: &str = "tlp:green";
+
+/// Returns a CAP message. The one with the number 0 is the warning that the others reference.
+fn message(start: WallMs, number: u64, kind: &str, instruction: &str) -> String {
+    let time = |minutes: u64| {
+        let text = start.plus(minutes * 60_000).to_string();
+        format!("{}:00+00:00", &text[..16])
+    };
+    let references = match number {
+        0 => String::new(),
+        _ => format!("<references>met@example.org,0,{}</references>", time(0)),
+    };
+
+    format!(
+        "<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\"><identifier>{number}</identifier>\
+         <sender>met@example.org</sender><sent>{}</sent><status>Actual</status><msgType>{kind}</msgType>\
+         <scope>Public</scope>{references}<info><category>Met</category><event>Flood</event>\
+         <urgency>Expected</urgency><severity>Extreme</severity><certainty>Likely</certainty>\
+         <expires>{}</expires><instruction>{instruction}</instruction>\
+         <area><areaDesc>Riverton</areaDesc></area></info></alert>",
+        time(number),
+        time(600 + 60 * number)
+    )
+}
+
+async fn put(site: &Site, fields: Value) -> WriteResult {
+    let mut draft = json!({
+        "kind": "outage", "title": "Outage", "severity": "minor", "sectors": ["energy"], "tlp": "green",
+        "external_id": "ticket", "audience": ["LT"],
+    });
+    for (name, value) in fields.as_object().unwrap() {
+        draft[name] = value.clone();
+    }
+
+    let draft = AlertDraft::from_json(draft.to_string().as_bytes()).unwrap();
+    let node = site.node();
+    let result = node
+        .imports()
+        .put_alert(&admin(), draft, IfMatch::default())
+        .await;
+    result.unwrap()
+}
+
+#[test]
+fn copy_follows_its_source_and_keeps_the_edits_of_every_version() {
+    for audience in [None, Some(&["LT", "PL"][..])] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["clinic", "school", "old"])).await;
+            site.configure(audience, json!({})).await;
+            let original = site.current().await;
+            let removal = |name| json!({"indicators": {"remove": [iid_of(&original, name)]}});
+
+            assert!(edit(&site.node(), id_of(&original), removal("clinic")).await);
+            let request = json!({"audience": ["LT"], "reason": "Only LT"});
+            let copy = site.readdress(id_of(&original), request).await;
+            assert!(edit(&site.node(), copy, removal("school")).await);
+
+            for (version, new) in [(1, "new"), (2, "newer")] {
+                site.poll(single(version, GREEN, &["clinic", "school", new]))
+                    .await;
+                let current = site.current().await;
+                assert_eq!(id_of(&current), copy);
+                assert_eq!(values_of(&current), [new.to_owned()].into());
+            }
+
+            site.poll(document([event(1, 0, GREEN, &["other"])])).await;
+            assert_eq!(site.current().await["title"], "Event 1");
+            assert!(notices(&site.node()).await.is_empty());
+        });
+    }
+}
+
+#[test]
+fn copy_of_a_large_list_drops_the_values_in_its_parts() {
+    let list = |numbers: std::ops::Range<u32>| {
+        String::from_iter(numbers.map(|number| format!("host{number}.example\n")))
+    };
+
+    alone_in_paused_time(async {
+        let site = Site::start(1, list(0..2_500)).await;
+        let settings = json!({"format": "list", "unlabelled_tlp": "green"});
+        site.configure(None, settings).await;
+        let original = id_of(&site.current().await);
+        site.readdress(original, json!({"audience": ["LT"]})).await;
+
+        site.poll(list(0..1_500)).await;
+        assert_eq!(site.current().await["indicators_total"], 1_500);
+    });
+}
+
+#[test]
+fn wider_copy_of_a_warning_gets_its_times_and_its_ending_but_no_text() {
+    for erases_original in [false, true] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 600_000);
+            let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+            let settings = json!({"format": "cap", "unlabelled_tlp": "green"});
+            site.configure(Some(&["LT"]), settings).await;
+
+            let node = site.node();
+            let original = site.current().await;
+            let request = json!({"audience": ["LT", "PL"]});
+            let copy = site.readdress(id_of(&original), request).await;
+            if erases_original {
+                let (id, reason) = (id_of(&original), "Mistake".to_owned());
+                let erased = node
+                    .records()
+                    .erase_versions(&admin(), id, reason, None)
+                    .await;
+                assert_eq!(erased, Ok(Vec::new()));
+            }
+
+            site.poll(message(start, 1, "Update", "Secret.")).await;
+            let current = site.current().await;
+            assert_eq!(id_of(&current), copy);
+            assert_eq!(current["instruction"], "Leave.");
+            assert_ne!(current["expires"], original["expires"]);
+            assert!(matches!(&notices(&node).await[..], [item] if item.urgent));
+
+            site.poll(message(start, 2, "Cancel", "Secret.")).await;
+            let ended = view(&node, copy).await.unwrap();
+            assert_eq!(ended["status"], "cancelled");
+            assert!(!ended.to_string().contains("Secret"), "{ended}");
+        });
+    }
+}
+
+#[test]
+fn put_reaches_the_copy_and_the_item_can_fire_again() {
+    alone_in_paused_time(async {
+        let site = Site::start(1, String::new()).await;
+        let original = put(&site, json!({})).await.id;
+        let wider = json!(["LT", "PL"]);
+        let copy = site.readdress(original, json!({"audience": wider})).await;
+
+        let withheld = put(&site, json!({"title": "For LT"})).await;
+        assert_eq!(withheld.id, copy);
+        assert_eq!(withheld.kept, ["audience", "title"]);
+        assert!(matches!(&notices(&site.node()).await[..], [item] if !item.urgent));
+
+        put(&site, json!({"title": "For both", "audience": wider})).await;
+        assert_eq!(site.current().await["title"], "For both");
+
+        put(&site, json!({"source_status": "resolved"})).await;
+        assert_eq!(
+            view(&site.node(), copy).await.unwrap()["status"],
+            "resolved"
+        );
+        assert!(put(&site, json!({})).await.created);
+    });
+}
+
+#[test]
+fn erasure_of_a_copy_needs_a_choice_of_versions() {
+    for audience in [json!(null), json!(["LT"])] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, String::new()).await;
+            let node = site.node();
+            let erase = async |id, versions| {
+                let reason = "Personal data".to_owned();
+                let records = node.records();
+                records.erase_versions(&admin(), id, reason, versions).await
+            };
+
+            let first = publish(&node, 1, json!({"audience": audience})).await[0];
+            let second = site.readdress(first, json!({"audience": ["PL"]})).await;
+            let third = site.readdress(second, json!({"audience": ["EE"]})).await;
+
+            erase(second, Some(ErasedVersions::This)).await.unwrap();
+            let refusal = erase(third, None).await.unwrap_err();
+            assert!(refusal.detail.contains(&first.to_string()), "{refusal}");
+            assert_eq!(alerts(&node).await.len(), 2);
+
+            let others = erase(third, Some(ErasedVersions::All)).await;
+            assert_eq!(others, Ok(vec![first]));
+            assert!(alerts(&node).await.is_empty());
+        });
+    }
+}
+
+#[test]
+fn change_of_readers_neither_revives_nor_doubles_an_item() {
+    let events = |version, value: &str| {
+        let corrected = event(1, version, GREEN, &["clinic", value]);
+        document([event(0, 0, GREEN, &["hospital"]), corrected])
+    };
+
+    alone_in_paused_time(async {
+        let site = Site::start(1, events(0, "first")).await;
+        site.configure(Some(&["LT", "PL"]), json!({})).await;
+        for alert in site.active().await {
+            let patch = match alert["title"].as_str() {
+                Some("Event 0") => json!({"status": "cancelled"}),
+                _ => json!({"indicators": {"remove": [iid_of(&alert, "clinic")]}}),
+            };
+            assert!(edit(&site.node(), id_of(&alert), patch).await);
+        }
+
+        let changes: [(Option<&[&str]>, _); 5] = [
+            (Some(&["LT"]), json!(["LT", "UA"])),
+            (Some(&["EE", "LT"]), json!(["LT", "UA"])),
+            (Some(&["EE", "PL"]), json!(["EE", "PL", "UA"])),
+            (None, json!(null)),
+            (Some(&["LT", "PL"]), json!(["LT", "PL", "UA"])),
+        ];
+        for (version, (audience, expected)) in (1..).zip(changes) {
+            site.configure(audience, json!({})).await;
+            let value = format!("value{version}");
+            site.poll(events(version, &value)).await;
+
+            let current = site.current().await;
+            assert_eq!(current["audience"], expected);
+            assert_eq!(values_of(&current), [value].into());
+        }
+
+        let (node, current) = (site.node(), id_of(&site.current().await));
+        let reason = "Personal data".to_owned();
+        let erased = node
+            .records()
+            .erase_versions(&admin(), current, reason, Some(ErasedVersions::All))
+            .await;
+        assert_eq!(erased.unwrap().len(), 4);
+    });
+}
+
+#[test]
+fn list_reaches_an_added_reader_and_a_warning_an_exchanged_one() {
+    for (format, readers) in [("list", ["LT", "PL"]), ("cap", ["EE", "PL"])] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 600_000);
+            let body = match format {
+                "list" => "bad.example\n".to_owned(),
+                _ => message(start, 0, "Alert", "Leave."),
+            };
+            let site = Site::start(1, body).await;
+            let settings = json!({"format": format, "unlabelled_tlp": "green"});
+            site.configure(Some(&["LT"]), settings.clone()).await;
+            site.configure(Some(&readers), settings).await;
+
+            let current = site.current().await;
+            assert_eq!(current["audience"], json!([readers[0], readers[1], "UA"]));
+            if format == "cap" {
+                site.poll(message(start, 1, "Cancel", "Return.")).await;
+                assert!(site.active().await.is_empty());
+            }
+        });
+    }
+}
