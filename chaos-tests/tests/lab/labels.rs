@@ -875,7 +875,7 @@ fn co_writer_raises_a_copy_beyond_an_erased_one() -> anyhow::Result<()> {
     wait_text(&lab, LT, &versions[2], "Wiper")?;
 
     lab.cli(UA)
-        .run(["erase", &versions[1], "--reason", "Test"])?
+        .run(["erase", &versions[1], "--only-this", "--reason", "Test"])?
         .expect_code(0)?;
     lab.wait_until(SECONDS_MAX, "the erasure", || {
         Ok(lab.client(LT).get(&path(&versions[1], ""))?.status != 200)

@@ -265,11 +265,8 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
     server.take_log();
     events[1] = event(1, 1_700_001_000, &["tlp:amber"]);
     serve_feed(&server, &events);
-    let restricted = run(&lab, 0, 3)?;
-    assert!(
-        text(&restricted["problems"][3], "reason").contains("still active"),
-        "{restricted}"
-    );
+    run(&lab, 0, 3)?;
+    assert!(!active(&lab)?.contains(&"Event 1".to_owned()));
     assert_eq!(
         server.take_log(),
         [

@@ -314,7 +314,7 @@ fn put(world: &mut World, node: usize, item: &str, source_status: Option<&str>) 
 }
 
 #[test]
-fn ending_by_the_source_is_forwarded_only_if_it_missed_the_readdressing() {
+fn ending_by_the_source_is_forwarded_whether_or_not_it_missed_the_readdressing() {
     let mut world = world(5, 1);
     let originals = ["concurrent", "later"].map(|item| put(&mut world, OWNER, item, None));
     world.converge(10_000);
@@ -328,10 +328,7 @@ fn ending_by_the_source_is_forwarded_only_if_it_missed_the_readdressing() {
     world.run_for(3_000);
     world.transfer_bundles(SIBLING, OWNER);
     world.run_for(3_000);
-    let expected = [
-        Some((AlertStatus::Resolved, false)),
-        Some((AlertStatus::Active, false)),
-    ];
+    let expected = [Some((AlertStatus::Resolved, false)); 2];
     assert_eq!(copies.map(|copy| state(&world, OWNER, copy)), expected);
 
     heal(&mut world);

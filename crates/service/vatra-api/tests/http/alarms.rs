@@ -318,8 +318,12 @@ fn resolution_of_a_relabelled_recurrence_is_refused() {
 fn item_fires_again_after_its_ended_alert_was_relabelled() {
     let site = Site::start();
     let first = id_of(&site.put(&site.version(1, None)).json());
-    site.readdress(&first, &json!({"audience": ["UA"], "tlp": "red"}));
+    let copy = site.readdress(&first, &json!({"audience": ["UA"], "tlp": "red"}));
     assert_eq!(site.monitor.get(&path_of(&first)).status, 404);
+
+    // The copy is still in force, and the token cannot end it.
+    assert_eq!(site.put(&site.version(2, Some("resolved"))).status, 409);
+    site.act("POST", &format!("{}/resolve", path_of(&copy)), &json!({}));
 
     assert_eq!(site.put(&site.version(2, None)).status, 409);
     assert_eq!(site.put(&site.version(3, Some("resolved"))).status, 200);
