@@ -27,6 +27,7 @@ const UNMARKED_FIELDS: &[&str] = &[
     "ContactDraft.tz",
     "NoteBody.alert",
     "NoteBody.call",
+    "NoteBody.number",
     "NoteBody.seen",
     "ResponseDraft.advisories.lang",
     "ResponseDraft.sightings.of",
