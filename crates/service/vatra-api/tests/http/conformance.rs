@@ -209,6 +209,17 @@ fn request_examples_match_schema_and_are_accepted() {
                     admin.json("POST", "/api/v1/login-codes", &json!({})).json()["code"].clone();
             }
 
+            if path == "/api/v1/false-positives/withdraw" {
+                let mut mistake = alert("A mistake");
+                mistake["indicators"] = json!([{"iid": "a", "value": example["value"]}]);
+                let id = admin.json("POST", "/api/v1/alerts", &mistake).json()["id"].clone();
+
+                let path = format!("/api/v1/alerts/{}/response", id.as_str().unwrap());
+                let report =
+                    json!({"sightings": [{"id": "a", "of": "a", "kind": "false-positive"}]});
+                assert_eq!(admin.json("PUT", &path, &report).status, 200);
+            }
+
             let response = admin.json(&method.to_uppercase(), &path, &example);
             assert!(
                 matches!(response.status, 200 | 201),
