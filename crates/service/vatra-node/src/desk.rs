@@ -27,7 +27,6 @@ use self::attention::Hold;
 pub use self::attention::Selection;
 pub use self::claims::ClaimRequest;
 use self::index::DeskIndex;
-pub(crate) use self::notices::Notice;
 pub use self::roster::Roster;
 pub(crate) use self::roster::own_contacts;
 pub use self::upload::{extract_contacts, outline_table};

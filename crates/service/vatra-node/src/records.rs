@@ -12,6 +12,7 @@ mod exercises;
 mod false_positives;
 mod item_audiences;
 mod labels;
+mod notes;
 pub mod probes;
 mod publication;
 
@@ -34,6 +35,7 @@ pub use self::attachments::File;
 pub use self::contacts::NewContact;
 pub(crate) use self::exercises::announced_exercises;
 pub(crate) use self::item_audiences::{ItemAudiences, ItemKey, Keep};
+pub(crate) use self::notes::{Notice, note_draft};
 pub use self::publication::{NewAlert, OnExisting};
 use crate::context::{Context, Queue};
 use crate::mesh::MeshView;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{AttentionItem, CallOutcome, DeskNote, IfMatch, ServiceError, WriteResult};
-use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
@@ -17,7 +17,7 @@ use super::call_log::{CallLog, RecordedCall};
 use super::dialled::Dialled;
 use super::notices::StoredNotice;
 use crate::read::VisibleRecords;
-use crate::records::{NewAlert, OnExisting};
+use crate::records::{NewAlert, OnExisting, note_draft};
 
 /// Classification of a note whose lines are the keys of cleared attention items.
 const CLEARED: &str = "desk:cleared";
@@ -217,22 +217,6 @@ impl Notes {
             }
             false
         });
-    }
-}
-
-/// Returns the draft of a note for the desks of `member`.
-pub(super) fn note_draft(member: MemberCode, text: String, tlp: Tlp) -> AlertDraft {
-    AlertDraft {
-        body: Some(text),
-        audience: Some(vec![member.to_string()]),
-        source_status: Some(AlertStatus::Resolved),
-        ..AlertDraft::new(
-            AlertKind::Note,
-            "Desk note".to_owned(),
-            Severity::Unknown,
-            vec![Sector::Government],
-            tlp,
-        )
     }
 }
 

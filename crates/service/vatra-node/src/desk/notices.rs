@@ -4,37 +4,21 @@
 //! the handover, and is erased with the alert that it concerns.
 
 use vatra_api_types::{AttentionItem, AttentionKind, ServiceError};
-use vatra_protocol::{MemberCode, RecordId, Sha256, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
-use super::notes::{ClearedTopics, note_draft};
+use super::notes::ClearedTopics;
 use crate::read::{RecordReader, VisibleRecords};
-use crate::records::{NewAlert, OnExisting};
+use crate::records::Notice;
 
-/// Classifications of a notice that is only listed, and of one that wakes the desk.
-const LISTED: &str = "desk:notice";
-const URGENT: &str = "desk:urgent-notice";
 /// Time for which a notice that is not urgent is listed: seven days.
 const LISTED_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum number of notices that are listed. Others appear as these are closed.
 const NOTICES_MAX: usize = 10;
 /// The number in the key of an item. A notice has only one cause, so a clearing holds whatever the clocks say.
 const CAUSE: u64 = 1;
-
-/// A notice that is to be stored.
-pub(crate) struct Notice {
-    /// Identifies the notice, so that retries and siblings store it only once.
-    pub(crate) cause: String,
-    /// The alert that it concerns, unless that is erased.
-    pub(crate) alert: Option<RecordId>,
-    pub(crate) tlp: Tlp,
-    pub(crate) is_urgent: bool,
-    pub(crate) text: String,
-    /// Classifications by which its writer finds it again.
-    pub(crate) tags: Vec<String>,
-}
 
 /// What decides whether a stored notice is listed.
 #[derive(Clone, Copy)]
@@ -45,33 +29,15 @@ pub(super) struct StoredNotice {
     is_urgent: bool,
 }
 
-impl Notice {
-    /// Returns the request that stores the notice for the desks of `member`.
-    pub(crate) fn into_note(self, member: MemberCode) -> NewAlert {
-        let mut draft = note_draft(member, self.text, self.tlp);
-        let kind = if self.is_urgent { URGENT } else { LISTED };
-        draft.classification = self.tags;
-        draft.classification.push(kind.to_owned());
-        draft.related.extend(self.alert);
-
-        let hash = Sha256::digest(format!("vatra notice v1 {}", self.cause));
-        NewAlert {
-            draft,
-            nonce: Some(std::array::from_fn(|index| hash[index])),
-            on_existing: OnExisting::Keep,
-        }
-    }
-}
-
 impl StoredNotice {
     /// Returns `None` if `note` is no notice.
     pub(super) fn of(note: &AlertView) -> Option<StoredNotice> {
         let has = |kind| note.classification.iter().any(|code| code == kind);
-        (has(LISTED) || has(URGENT)).then(|| StoredNotice {
+        (has(Notice::LISTED) || has(Notice::URGENT)).then(|| StoredNotice {
             id: note.id,
             at: note.issued_at,
             alert: note.noted_alert(),
-            is_urgent: has(URGENT),
+            is_urgent: has(Notice::URGENT),
         })
     }
 

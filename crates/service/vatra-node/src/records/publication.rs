@@ -21,9 +21,8 @@ use vatra_schema::enums::{AlertKind, Tlp};
 use vatra_schema::view::AttentionLevel;
 
 use super::labels::LabelAudit;
-use super::{ItemKey, Records, check_clearance, nonce, probes};
+use super::{ItemKey, Notice, Records, check_clearance, nonce, probes};
 use crate::context::Queue;
-use crate::desk::Notice;
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
 const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;

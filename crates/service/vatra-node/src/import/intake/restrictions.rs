@@ -22,9 +22,9 @@ use vatra_schema::enums::{AlertKind, AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 use super::Intake;
-use crate::desk::Notice;
 use crate::import::plan::{Predecessor, was_absent, was_moved};
 use crate::read::ImportScope;
+use crate::records::Notice;
 
 /// Maximum number of items whose alerts one source erases in [`ERASURE_PERIOD_MS`].
 const ERASURES_MAX: usize = 10;
