@@ -6,10 +6,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use vatra_api_types::IfMatch;
 use vatra_protocol::RecordId;
 use vatra_schema::enums::Tlp;
 
-use crate::federation::{edit, view};
+use crate::federation::{admin, edit, view};
 use crate::polled::{Site, alerts, document, event, id_of, iid_of, notices, single, values_of};
 use crate::sources::alone_in_paused_time;
 use crate::{advance, seeds};
@@ -66,6 +67,116 @@ fn restricted_value_is_erased_once_a_day_and_the_rest_stays_as_people_left_it() 
             assert_eq!(urgencies(&site).await, [true, false]);
         });
     }
+}
+
+#[test]
+fn successor_keeps_a_false_positive_unblocked_and_the_handling_rules() {
+    for (audience, is_moved) in [
+        (AUDIENCES[0], false),
+        (AUDIENCES[1], false),
+        (AUDIENCES[3], true),
+    ] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim", "clinic", "a"])).await;
+            site.configure(audience, json!({})).await;
+            let first = site.current().await;
+            assert!(
+                edit(
+                    &site.node(),
+                    id_of(&first),
+                    json!({"handling": ["pap:amber"]})
+                )
+                .await
+            );
+
+            let clinic = iid_of(&first, "clinic");
+            let report =
+                json!({"sightings": [{"id": "a", "of": clinic, "kind": "false-positive"}]});
+            let draft = serde_json::from_value(report).unwrap();
+            let (node, caller) = (site.node(), admin());
+            node.records()
+                .respond(&caller, id_of(&first), draft, IfMatch::default())
+                .await
+                .unwrap();
+
+            if is_moved {
+                site.configure(AUDIENCES[1], json!({})).await;
+            } else {
+                site.poll(single(1, GREEN, &["victim tlp:red", "clinic", "a"]))
+                    .await;
+            }
+
+            let second = site.current().await;
+            assert_ne!(second["id"], first["id"]);
+            assert_eq!(second["handling"], json!(["pap:amber"]));
+            for indicator in second["indicators"].as_array().unwrap() {
+                assert_eq!(
+                    indicator["to_ids"] == false,
+                    indicator["iid"] == clinic,
+                    "{indicator}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn desk_decides_if_a_successor_would_lose_the_readers_of_a_copy() {
+    for audience in &AUDIENCES[..2] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim", "a"])).await;
+            site.configure(*audience, json!({})).await;
+            let original = id_of(&site.current().await);
+            let copy = site.readdress(original, json!({"audience": ["PL"]})).await;
+
+            site.poll(single(1, GREEN, &["victim tlp:red", "a"])).await;
+            assert_eq!(id_of(&site.current().await), copy);
+
+            let items = notices(&site.node()).await;
+            let request = json!(items.iter().find(|item| item.urgent)).to_string();
+            for id in [original, copy] {
+                assert!(
+                    request.contains(&format!("erase {id} --only-this")),
+                    "{request}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn desk_decides_if_an_earlier_erasure_would_bar_the_successor() {
+    alone_in_paused_time(async {
+        let site = Site::start(1, single(0, GREEN, &["victim", "a"])).await;
+        site.configure(AUDIENCES[3], json!({})).await;
+        let first = id_of(&site.current().await);
+        site.configure(AUDIENCES[1], json!({})).await;
+        let second = id_of(&site.current().await);
+
+        let (node, caller) = (site.node(), admin());
+        let erasure = node
+            .records()
+            .erase(&caller, first, "Too many readers".to_owned());
+        erasure.await.unwrap();
+
+        site.poll(single(1, GREEN, &["victim tlp:red", "a"])).await;
+        assert_eq!(id_of(&site.current().await), second);
+        assert_eq!(urgencies(&site).await, [true]);
+    });
+}
+
+#[test]
+fn desk_is_asked_again_about_a_stricter_restriction() {
+    alone_in_paused_time(async {
+        let site = Site::start(1, single(0, GREEN, &["a", "b"])).await;
+        site.configure(None, json!({})).await;
+
+        for (version, label, count) in [(1, GREEN, 1), (2, GREEN, 1), (3, "tlp:amber+strict", 2)] {
+            site.poll(single(version, label, &["a tlp:purple", "b"]))
+                .await;
+            assert_eq!(urgencies(&site).await, vec![true; count]);
+        }
+    });
 }
 
 #[test]

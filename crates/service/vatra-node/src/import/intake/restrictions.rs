@@ -55,6 +55,31 @@ enum Measure {
     Erase,
 }
 
+/// How strict a restriction is. The desk may have accepted one, and is asked again about another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Cause {
+    /// The level of the whole item.
+    level: Option<Tlp>,
+    /// The strictest label of its parts.
+    part_label: Option<Tlp>,
+}
+
+impl Cause {
+    fn of(item: &Imported) -> Cause {
+        Cause {
+            level: item.level.filter(|level| *level > Tlp::Green),
+            part_label: item.restricted.encode().into_values().max(),
+        }
+    }
+
+    /// Returns the form that the IDs of stored notices derive from.
+    fn key(self) -> String {
+        let [level, part_label] =
+            [self.level, self.part_label].map(|it| it.map_or("", Tlp::as_str));
+        format!("{level}/{part_label}")
+    }
+}
+
 impl Chain {
     fn original(&self) -> &Arc<AlertView> {
         &self.versions[0]
@@ -109,6 +134,7 @@ impl Intake<'_> {
 
         let mut chains = BTreeMap::new();
         let mut measures = BTreeMap::<RecordId, Measure>::new();
+        let mut causes = BTreeMap::<RecordId, Cause>::new();
         for item in restricting {
             for alert in holders.of(lookup_keys(item)) {
                 if alert.source() != Some(self.name()) || alert.kind == AlertKind::Note {
@@ -121,6 +147,10 @@ impl Intake<'_> {
                     None => self.chain_of(alert).await?,
                 };
                 let measure = self.measure(item, &chain, items);
+                if measure >= Some(Measure::Ask) {
+                    let cause = causes.entry(id).or_default();
+                    *cause = Cause::of(item).max(*cause);
+                }
                 chains.insert(id, chain);
                 if let Some(measure) = measure.max(measures.get(&id).copied()) {
                     measures.insert(id, measure);
@@ -134,7 +164,10 @@ impl Intake<'_> {
             match measures.get(&id) {
                 None => {}
                 Some(&Measure::Raise(label)) => drop(aftermath.raises.insert(id, label)),
-                Some(Measure::Erase) if self.erase(&chain, &mut erased_now).await? => {
+                Some(Measure::Erase)
+                    if self.can_succeed(&chain, items).await?
+                        && self.erase(&chain, &mut erased_now).await? =>
+                {
                     if !was_moved(chain.original()) {
                         let item = item_of(chain.original()).unwrap_or_default().to_owned();
                         let predecessor = Predecessor {
@@ -145,7 +178,10 @@ impl Intake<'_> {
                         aftermath.erased.insert(item, predecessor);
                     }
                 }
-                Some(Measure::Ask | Measure::Erase) => self.ask_desk(chain.original()).await?,
+                Some(Measure::Ask | Measure::Erase) => {
+                    let cause = causes.remove(&id).unwrap_or_default();
+                    self.ask_desk(&chain.versions, cause).await?;
+                }
             }
         }
 
@@ -194,7 +230,8 @@ impl Intake<'_> {
 
                 for (orphan, _) in &found.orphans {
                     if item.level > Some(orphan.tlp.max(Tlp::Green)) {
-                        self.ask_desk(orphan).await?;
+                        self.ask_desk(std::slice::from_ref(orphan), Cause::of(item))
+                            .await?;
                     }
                 }
             }
@@ -321,6 +358,31 @@ impl Intake<'_> {
         !self.config.review && !is_urgent && !is_partial && !identity::is_list(item)
     }
 
+    /// Returns whether a successor could take the place of `chain`, if `document` has content for one.
+    async fn can_succeed(
+        &self,
+        chain: &Chain,
+        document: &[Imported],
+    ) -> Result<bool, ServiceError> {
+        let current = chain.current();
+        if current.status.is_terminal() || !is_replaced_by(chain.original(), document) {
+            return Ok(true);
+        }
+
+        // A successor has the readers of its source, and of our reports only those about one indicator.
+        let own = current.responses.get(&self.sources.context.member);
+        let is_reported =
+            own.is_some_and(|it| it.false_positives().any(|report| report.of.is_none()));
+        if current.id != chain.original().id || is_reported {
+            return Ok(false);
+        }
+
+        // A person's erasure of an earlier alert bars the item.
+        let item = item_of(chain.original()).unwrap_or_default().to_owned();
+        let reader = self.sources.catalog.fully_cleared_reader();
+        Ok(reader.erased_items([item].into()).await?.is_empty())
+    }
+
     /// Erases all versions of `chain` and tells the desk. Returns `false` if that would exceed a bound.
     ///
     /// `erased_now` has the items of this document that have been counted, because an item can have several chains.
@@ -386,16 +448,28 @@ impl Intake<'_> {
         Ok(true)
     }
 
-    async fn ask_desk(&self, alert: &AlertView) -> Result<(), ServiceError> {
+    /// Offers the desk the erasure of `versions`, of which the first is the original.
+    async fn ask_desk(
+        &self,
+        versions: &[Arc<AlertView>],
+        cause: Cause,
+    ) -> Result<(), ServiceError> {
+        let alert = &versions[0];
         let id = alert.id;
+
+        // With `--all-versions`, the command would also erase a successor that has the right label. The original goes
+        // last, because the notice goes with it.
+        let command =
+            |it: &Arc<AlertView>| format!("`vatra erase {} --only-this --reason TEXT`", it.id);
+        let commands = Vec::from_iter(versions.iter().rev().map(command)).join(" and ");
         let notice = Notice {
-            cause: format!("restricted {id}"),
+            cause: format!("restricted {id} {}", cause.key()),
             alert: Some(id),
             tlp: alert.tlp,
             is_urgent: true,
             text: format!(
-                "Source {} has restricted content of alert {id}, which can still be read. To erase it, run \
-                 `vatra erase {id} --all-versions --reason TEXT`.",
+                "Source {} has restricted content of alert {id}, which can still be read. To erase it, run {commands}. \
+                 Unless the item has another active alert, it is then not imported again, so publish what is still allowed.",
                 self.name()
             ),
             tags: Vec::new(),

@@ -2,7 +2,7 @@
 //!
 //! A successor has the source's content and the edits of people. An item that a person has ended gets none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
@@ -208,25 +208,46 @@ impl Planner<'_> {
         let unblocked = present.iter().filter(|it| it.to_ids == Some(false));
         let unblocked = BTreeSet::from_iter(unblocked.map(|it| &it.iid));
 
-        let mut add = Vec::new();
+        // Our report has unblocked the value at every member. It is not copied, because it may name a restricted value.
+        let reports = alert
+            .responses
+            .get(&self.member)
+            .into_iter()
+            .flat_map(|it| it.false_positives());
+        let effective =
+            reports.filter(|it| it.clearance.is_none_or(|clearance| clearance >= alert.tlp));
+        let reported = BTreeSet::from_iter(effective.filter_map(|it| it.of.as_ref()));
+
+        let mut add = BTreeMap::new();
+        if keeps_text {
+            add.extend(present.iter().map(|&it| (&it.iid, it.clone())));
+        }
+
         let mut remove = Vec::new();
-        for indicator in draft.indicators.iter().filter(is_edited) {
-            if !present_ids.contains(&indicator.iid) {
-                remove.push(indicator.iid.clone());
-            } else if !keeps_text && unblocked.contains(&indicator.iid) {
-                add.push(Indicator {
-                    to_ids: Some(false),
-                    ..indicator.clone()
-                });
+        for indicator in &draft.indicators {
+            let iid = &indicator.iid;
+            if is_edited(&indicator) && !present_ids.contains(iid) {
+                remove.push(iid.clone());
+            } else if unblocked.contains(iid) || reported.contains(iid) {
+                add.entry(iid).or_insert_with(|| indicator.clone()).to_ids = Some(false);
             }
         }
-        if keeps_text {
-            add.extend(present.into_iter().cloned());
-        }
+        let add = Vec::from_iter(add.into_values());
 
         let mut patch = AlertPatch::default();
         if !add.is_empty() || !remove.is_empty() {
             patch.indicators = SetPatch::Change { add, remove };
+        }
+
+        let mut rules = alert.handling.clone();
+        rules.retain(|rule| {
+            history.is_local("handling", rule.as_str()) && !draft.handling.contains(rule)
+        });
+        if !rules.is_empty() {
+            patch.handling = SetPatch::Change {
+                add: rules,
+                remove: Vec::new(),
+            };
         }
 
         let is_local = |field| history.is_local(field, "");
