@@ -260,7 +260,7 @@ def repeated_call_is_recorded_once():
     ua.click(".notes option", "No answer from LT")
     ua.find(".notes .covered", "Dam breached")
     ua.run(LOSE_RESPONSE)
-    ua.click(".notes button", "Add note")
+    ua.activate(".notes button", "Add note")
     ua.find(".notes .problem", "Send it again")
     ua.check_accessibility("a note about a call")
 
