@@ -171,7 +171,9 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
     lab.wait_alert_count(2, SECONDS_MAX)?;
     let sightings = json!([{"id": "1", "of": "net", "count": 3}, {"id": "2", "of": "c2", "kind": "false-positive"}]);
     lt.respond(&id, &json!({"sightings": sightings}))?;
-    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
+    // Only LT counts the note that keeps its false positive among its alerts.
+    lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
 
     let values = [
         "203.0.113[.]9",
