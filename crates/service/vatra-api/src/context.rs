@@ -29,7 +29,7 @@ use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
 use crate::middleware::oidc::Provider;
 use crate::middleware::pool::{Pool, Reservation};
-use crate::taxii::Pollers;
+use crate::taxii_pollers::Pollers;
 
 /// API configuration.
 ///

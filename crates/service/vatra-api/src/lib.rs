@@ -52,6 +52,7 @@ mod blocking;
 mod feed_cache;
 mod openapi;
 mod response;
+mod taxii_pollers;
 
 mod middleware;
 mod selection;

@@ -1,6 +1,5 @@
 //! TAXII 2.1 server (OASIS Standard): discovery, API roots, read-only collections and a write-only inbox.
 
-mod failover;
 mod objects;
 mod page;
 mod query;
@@ -15,7 +14,6 @@ use vatra_node::read::Realm;
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
 
-pub(crate) use self::failover::Pollers;
 use self::objects::CollectionKind;
 use self::page::Resource;
 use self::query::Query;

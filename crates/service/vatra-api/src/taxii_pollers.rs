@@ -13,7 +13,7 @@ use vatra_schema::view::WallUs;
 /// Maximum number of clients that are remembered. A forgotten one may receive its collection again.
 const POLLERS_MAX: usize = 10_000;
 
-/// The clients that have polled this node since it started, by [`Query::poll_key`](super::Query::poll_key).
+/// The clients that have polled this node since it started, by the key of their query.
 #[derive(Default)]
 pub(crate) struct Pollers(Mutex<BTreeMap<u64, Poller>>);
 
@@ -29,7 +29,7 @@ struct Poller {
 
 impl Pollers {
     /// Returns the date after which to continue for the client `key`, which has `presented` an `added_after`.
-    pub(super) fn resume(
+    pub(crate) fn resume(
         &self,
         key: u64,
         presented: WallUs,
@@ -61,7 +61,7 @@ impl Pollers {
     }
 
     /// Records that the client `key` receives a page whose last object has the date `last`.
-    pub(super) fn record_served(&self, key: u64, last: WallUs) {
+    pub(crate) fn record_served(&self, key: u64, last: WallUs) {
         if let Some(poller) = self.0.lock().get_mut(&key) {
             poller.served = last;
         }
