@@ -365,7 +365,11 @@ impl Intake<'_> {
         document: &[Imported],
     ) -> Result<bool, ServiceError> {
         let current = chain.current();
-        if current.status.is_terminal() || !is_replaced_by(chain.original(), document) {
+        let item = item_of(chain.original()).unwrap_or_default();
+        let mut versions = document.iter().filter(|it| it.external_id == item);
+        let is_accepted =
+            versions.any(|it| draft_of(it).is_some_and(|draft| draft.tlp <= self.config.tlp));
+        if current.status.is_terminal() || !(is_accepted || identity::is_loose(item)) {
             return Ok(true);
         }
 
@@ -378,9 +382,11 @@ impl Intake<'_> {
         }
 
         // A person's erasure of an earlier alert bars the item.
-        let item = item_of(chain.original()).unwrap_or_default().to_owned();
         let reader = self.sources.catalog.fully_cleared_reader();
-        Ok(reader.erased_items([item].into()).await?.is_empty())
+        Ok(reader
+            .erased_items([item.to_owned()].into())
+            .await?
+            .is_empty())
     }
 
     /// Erases all versions of `chain` and tells the desk. Returns `false` if that would exceed a bound.
