@@ -104,9 +104,9 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
         world.work_for(20, 30);
         world.run_for(5_000);
 
-        for node in 0..3 {
+        for node in &world.nodes[..3] {
             assert_eq!(
-                world.nodes[node].disk.durable().height(&log),
+                node.disk.durable().height(&log),
                 head.height,
                 "seed {seed}: the entries before the revocation were lost"
             );
@@ -207,13 +207,13 @@ fn revocation_converges_in_every_arrival_order() {
 
         world.heal_all();
         world.converge(SETTLE_MS);
-        for node in 0..3 {
+        for node in &world.nodes[..3] {
             assert_eq!(
-                world.nodes[node].disk.durable().height(&log),
+                node.disk.durable().height(&log),
                 before.header().seq.0 + 1,
                 "{of_node:?}"
             );
-            visible_counts.insert(world.nodes[node].oracle.visible().count());
+            visible_counts.insert(node.oracle.visible().count());
         }
     }
 
