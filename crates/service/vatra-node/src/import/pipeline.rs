@@ -2,27 +2,25 @@
 //!
 //! Unrelated items form a wave, which needs one lookup and shares its commits.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
-    IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind,
-    ServiceError, WriteResult,
+    ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind, ServiceError,
+    WriteResult,
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
-use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
-use vatra_runtime::audit::{AuditEvent, is_restricted};
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
+use vatra_runtime::audit::is_restricted;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_schema::draft::{AlertDraft, AlertPatch};
-use vatra_schema::enums::{AlertKind, Tlp};
-use vatra_schema::fields::INDICATORS_MAX;
+use vatra_schema::enums::AlertKind;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
@@ -30,14 +28,14 @@ use vatra_schema::view::AlertView;
 use super::alarm_watch::AlarmWatch;
 use super::chains::Link;
 use super::plan::{
-    Doubt, INDICATOR_RESTRICTED, INDICATORS, Plan, Planner, Predecessor, RESTRICTED, Step,
-    related_items, was_moved,
+    Doubt, INDICATOR_RESTRICTED, Plan, Planner, Predecessor, RESTRICTED, Step, related_items,
+    was_moved,
 };
 use super::report::ItemName;
 use super::versions::Generations;
 use crate::context::Context;
 use crate::read::{Catalog, ImportScope, RecordReader};
-use crate::records::{CloseAction, ItemAudiences, ItemKey, Keep, NewAlert, OnExisting, Records};
+use crate::records::{ItemAudiences, ItemKey, Keep, Records};
 
 /// Maximum number of items in a wave.
 const WAVE_ITEMS_MAX: usize = 5000;
@@ -412,31 +410,6 @@ impl Import<'_> {
         import.plan(vec![item]).await?.remove(0)
     }
 
-    /// Makes the writes of several plans: first the first step of each, then the second, and so on.
-    pub(super) async fn execute(&self, plans: Vec<Vec<Step>>) -> Vec<Written> {
-        let mut plans = Vec::from_iter(plans.into_iter().map(VecDeque::from));
-        let mut results: Vec<Written> = vec![Ok(Vec::new()); plans.len()];
-        while plans.iter().any(|steps| !steps.is_empty()) {
-            let round = Vec::from_iter(
-                plans
-                    .iter_mut()
-                    .enumerate()
-                    .filter_map(|(plan, steps)| Some((plan, steps.pop_front()?))),
-            );
-            for (plan, result) in self.execute_round(round).await {
-                match (result, &mut results[plan]) {
-                    (Ok(written), Ok(earlier)) => earlier.push(written),
-                    (result, outcome) => {
-                        *outcome = result.map(|written| vec![written]);
-                        plans[plan].clear();
-                    }
-                }
-            }
-        }
-
-        results
-    }
-
     /// Reports that a person must decide about an alert.
     pub(super) fn add_doubt(&mut self, location: &str, doubt: Doubt) {
         let Doubt { alert, reason } = &doubt;
@@ -694,139 +667,6 @@ impl Import<'_> {
         known.is_some_and(|it| !it.is_plain(audiences.requested.as_ref()))
     }
 
-    /// Executes one step of each of several plans, which are identified by their indexes.
-    async fn execute_round(
-        &self,
-        steps: Vec<(usize, Step)>,
-    ) -> Vec<(usize, Result<WriteResult, ServiceError>)> {
-        let mut results = Vec::new();
-        let mut alerts: Vec<NewAlert> = Vec::new();
-        let mut alert_of_plan = Vec::new();
-        let mut amended = BTreeMap::new();
-        for (plan, step) in steps {
-            let mut index = alerts.len();
-            match step {
-                Step::Cancel { alert, reason } => {
-                    results.push((plan, self.cancel(&alert, reason).await));
-                    continue;
-                }
-                Step::Patch { alert, patch } => {
-                    results.push((plan, self.patch(alert.id, *patch).await));
-                    continue;
-                }
-                Step::Inherit { successor, patch } => {
-                    results.push((plan, self.patch(successor, *patch).await));
-                    continue;
-                }
-                Step::Publish(draft) => alerts.push(self.new_alert(*draft, None)),
-                Step::Amend {
-                    alert,
-                    mut draft,
-                    fields,
-                } => {
-                    // The label is not amended, and a copy can have one that its source could not write.
-                    draft.tlp = draft.tlp.min(self.caller.clearance());
-
-                    // A thousand revocations of the indicators of one alert are one write.
-                    if fields == INDICATORS {
-                        index = *amended.entry(alert.id).or_insert(index);
-                    }
-                    match alerts.get_mut(index) {
-                        Some(earlier) => earlier.draft.indicators.extend(draft.indicators),
-                        None => alerts.push(self.new_alert(*draft, Some(fields))),
-                    }
-                }
-            }
-            alert_of_plan.push((plan, index));
-        }
-
-        let written = stream::iter(into_groups(alerts))
-            .map(|group| self.write_group(group))
-            .buffered(BULK_GROUPS_IN_FLIGHT)
-            .concat()
-            .await;
-        for (plan, index) in alert_of_plan {
-            results.push((plan, written[index].clone()));
-        }
-
-        results
-    }
-
-    async fn write_group(&self, group: Vec<NewAlert>) -> Vec<Result<WriteResult, ServiceError>> {
-        // The core takes all waiting calls in one round, so an urgent alert would wait for every merge among them.
-        let is_large = |alert: &NewAlert| alert.draft.indicators.len() > INDICATORS_MAX;
-        let is_flash = |alert: &NewAlert| alert.draft.class() == Class::Flash;
-        let _turn = if group.iter().any(is_large) && !group.iter().any(is_flash) {
-            Some(self.imports.large_merge.lock().await)
-        } else {
-            None
-        };
-
-        self.imports.records.create_alerts(self.caller, group).await
-    }
-
-    fn new_alert(&self, mut draft: AlertDraft, only: Option<&'static [&'static str]>) -> NewAlert {
-        draft.source.clone_from(&self.provenance.source);
-        draft.source_document.clone_from(&self.provenance.document);
-        NewAlert {
-            draft,
-            nonce: None,
-            on_existing: OnExisting::Import {
-                only,
-                takes_over: self.provenance.takes_over,
-            },
-        }
-    }
-
-    async fn cancel(&self, alert: &AlertView, reason: String) -> Result<WriteResult, ServiceError> {
-        let Imports {
-            context, records, ..
-        } = self.imports;
-
-        // A person has chosen the readers and the label of a copy, and neither keeps its source from ending it.
-        let is_copy = is_copy(alert);
-        let caller = match &self.provenance.source {
-            _ if !is_copy => self.caller.clone(),
-            Some(name) if self.is_poll => Caller::of_source(name, Tlp::Red),
-            _ => self.caller.clone().for_any_audience(),
-        };
-        let written = records
-            .close_alert(
-                &caller,
-                alert.id,
-                CloseAction::Cancel,
-                Some(reason),
-                IfMatch::default(),
-            )
-            .await?;
-
-        context.audit().record(AuditEvent::done(
-            self.caller.actor(),
-            "cancelAlert",
-            vec![alert.id.to_string()],
-        ));
-        Ok(written)
-    }
-
-    async fn patch(&self, alert: RecordId, patch: AlertPatch) -> Result<WriteResult, ServiceError> {
-        let Imports {
-            context, records, ..
-        } = self.imports;
-
-        // The readers have been chosen before, and the patch shows them nothing from the source.
-        let caller = self.caller.clone().for_any_audience();
-        let written = records
-            .update_alert(&caller, alert, patch, IfMatch::default())
-            .await?;
-
-        context.audit().record(AuditEvent::done(
-            self.caller.actor(),
-            "updateAlert",
-            vec![alert.to_string()],
-        ));
-        Ok(written)
-    }
-
     /// Names the active alerts that a catalogue no longer lists. A file may be an extract, so none is cancelled.
     async fn report_delisted(
         &mut self,
@@ -882,33 +722,4 @@ fn is_alarm(item: &ImportItem) -> bool {
 
 fn is_warning(item: &ImportItem) -> bool {
     ImportScope::of(&item.external_id) == ImportScope::Warnings
-}
-
-/// Splits `alerts` into the groups that are committed together. An urgent alert waits for at most one group.
-fn into_groups(alerts: Vec<NewAlert>) -> Vec<Vec<NewAlert>> {
-    let mut groups: Vec<Vec<NewAlert>> = Vec::new();
-    let mut bytes = 0;
-    for alert in alerts {
-        let AlertDraft {
-            body,
-            instruction,
-            indicators,
-            ..
-        } = &alert.draft;
-        let texts: usize = body.iter().chain(instruction).map(String::len).sum();
-        let estimate = texts + size_of_val(indicators.as_slice());
-
-        match groups.last_mut() {
-            Some(group) if group.len() < BULK_GROUP_LINES && bytes < BULK_GROUP_BYTES_MAX => {
-                group.push(alert);
-                bytes += estimate;
-            }
-            _ => {
-                groups.push(vec![alert]);
-                bytes = estimate;
-            }
-        }
-    }
-
-    groups
 }
