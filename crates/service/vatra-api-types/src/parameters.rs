@@ -86,6 +86,8 @@ group! {
         name: Option<SubscriptionName>,
         /// Maximum number of unacknowledged events of a named subscription (default 100, at most 100,000)
         max_ack_pending: Option<u64>,
+        /// Discard the position of the named subscription. The stream begins with `vatra.reset`, and repeats all events
+        reset: bool,
         /// Cursor of the last event received. Overrides `cursor` and `from`.
         last_event_id: Option<LastEventId>,
         /// Deliver the alerts of one owner about the same item only once

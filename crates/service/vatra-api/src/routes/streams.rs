@@ -61,6 +61,16 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         call.caller.check_insider("the parameter status_changes")?;
     }
 
+    if query.reset {
+        if query.name.is_none() {
+            let problem = Problem::parameter("reset", "reset requires a named subscription");
+            return Err(problem.with_remedy("add the parameter name, or use from=start"));
+        }
+
+        // A request that is refused must not discard the position.
+        call.reader().check_filter(&filter)?;
+    }
+
     let mut options = StreamOptions {
         is_grouped: query.grouped,
         wants_node_changes: query.status_changes,
@@ -71,11 +81,16 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
     if let Some(name) = query.name {
         let conditions = query.filters.0.iter();
         let conditions = Vec::from_iter(conditions.map(|(name, value)| format!("{name}={value}")));
-        let opened = call
-            .node()
-            .subscriptions()
-            .open(&call.caller, name.checked()?, start, &conditions)
-            .await?;
+        let (subscriptions, name) = (call.node().subscriptions(), name.checked()?);
+        let opened = if query.reset {
+            subscriptions
+                .open_with_reset(&call.caller, name, &conditions)
+                .await?
+        } else {
+            subscriptions
+                .open(&call.caller, name, start, &conditions)
+                .await?
+        };
 
         start = opened.start;
         filter = filter.with(&opened.filter).map_err(filter_problem)?;

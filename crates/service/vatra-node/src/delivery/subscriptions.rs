@@ -10,7 +10,7 @@ use vatra_api_types::{
 };
 use vatra_core::StreamPoint;
 use vatra_formats::identity::fingerprint;
-use vatra_protocol::WallMs;
+use vatra_protocol::{Position, WallMs};
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -270,6 +270,37 @@ impl Subscriptions {
         start: Start,
         conditions: &[String],
     ) -> Result<OpenedSubscription, ServiceError> {
+        self.open_at(caller, name, start, None, conditions).await
+    }
+
+    /// Like [`Subscriptions::open`], but discards the progress, for an owner that has lost its copy of the records.
+    ///
+    /// Every connection then starts with a reset, on any node, until the consumer has acknowledged an item.
+    pub async fn open_with_reset(
+        &self,
+        caller: &Caller,
+        name: String,
+        conditions: &[String],
+    ) -> Result<OpenedSubscription, ServiceError> {
+        // No node resumes from a cursor without a history.
+        let void = StreamPosition {
+            cursor: Cursor::bare(self.context.store_id, Position(0)).to_string(),
+            portable: None,
+            at: wall(),
+        };
+        self.open_at(caller, name, Start::Beginning, Some(void), conditions)
+            .await
+    }
+
+    /// Opens a subscription at its saved place, or moves it to the place `reset_to`.
+    async fn open_at(
+        &self,
+        caller: &Caller,
+        name: String,
+        start: Start,
+        reset_to: Option<StreamPosition>,
+        conditions: &[String],
+    ) -> Result<OpenedSubscription, ServiceError> {
         let subscription = self.find_or_subscribe(caller, &name, &start).await?;
         let settings = check_owner(caller, &name, &subscription)?;
         if let Some(reason) = &subscription.paused {
@@ -300,7 +331,9 @@ impl Subscriptions {
         };
 
         let site = self.context.site().clone();
-        let subscription = self.record_arrival(&name, subscription, &start).await?;
+        let subscription = self
+            .record_arrival(&name, subscription, &start, reset_to)
+            .await?;
 
         let generation = subscription.version.generation;
         let has_siblings = site.has_siblings();
@@ -364,12 +397,13 @@ impl Subscriptions {
         name: &str,
         mut subscription: Subscription,
         presented: &Start,
+        reset_to: Option<StreamPosition>,
     ) -> Result<Subscription, ServiceError> {
         let site = self.context.site();
         let place = &subscription.place;
         let has_failed_over = !self.progress.is_local(place) || self.is_foreign(presented);
 
-        let after_reset = self.place_after_reset(place, presented);
+        let after_reset = reset_to.or_else(|| self.place_after_reset(place, presented));
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
         let mut bookmark = Bookmark::of(&subscription);
         let replacement = match after_reset {
