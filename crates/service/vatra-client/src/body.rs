@@ -133,14 +133,14 @@ impl<T> LineStream<T> {
     /// Fails if the response is interrupted, or if a line is too long or is not a `T`.
     pub async fn next(&mut self) -> Result<Option<T>, Error>
     where
-        T: DeserializeOwned,
+        T: DeserializeOwned + 'static,
     {
         loop {
             let unsearched = &self.buffer[self.searched..];
             if let Some(offset) = unsearched.iter().position(|byte| *byte == b'\n') {
                 self.last = self.buffer.split_to(self.searched + offset + 1).freeze();
                 self.searched = 0;
-                return crate::decode::from_slice(&self.last)
+                return crate::decode::from_line(&self.last)
                     .map(Some)
                     .map_err(|error| self.download.unexpected(error));
             }
