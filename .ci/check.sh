@@ -50,6 +50,7 @@ check_python() (
   format_python --check
   python3 clients/python/generate_types.py --check
   (cd clients/python && "$python_bin/mypy" --cache-dir "$tools/python/mypy-cache")
+  PYTHONPATH=clients/python/src python3 -B -m unittest discover --quiet --start-directory clients/python/tests
 
   installed=$(mktemp -d)
   trap 'rm -rf "$installed"' EXIT

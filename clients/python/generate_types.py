@@ -28,6 +28,7 @@ OPERATIONS = [
     ("post", "alerts/{id}/resolve", "Closing", "WriteResult"),
     ("post", "alerts/{id}/cancel", "Closing", "WriteResult"),
     ("put", "alerts/{id}/response", "ResponseDraft", "WriteResult"),
+    ("get", "on-call", None, "OnCallList"),
     ("get", "stream.ndjson", None, "Event"),
     ("post", "subscriptions/{name}/acknowledge", "AcknowledgeBody", None),
 ]

@@ -3,11 +3,10 @@
     site = Site(["http://127.0.0.1:4101"], token)
     site.publish("ticket-4711", {"kind": "outage", "title": "Substation tripped", "severity": "severe",
                                  "sectors": ["energy"], "tlp": "green"})
-    for event in site.follow("siem", {"min_severity": "severe"}):
+    for event in site.follow("siem", {"min_severity": "severe"}, acknowledge=True):
         ship(event)
-        site.acknowledge("siem", event)
 
-A service that needs the current alerts rather than their events uses a `Mirror`.
+A service that needs the current alerts or contacts rather than their events uses a `Mirror`.
 
 Requests and responses are dictionaries. Their types are in `vatra.types`.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
 import logging
@@ -12,6 +13,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, cast
 
+from ._connections import Connections, Request
 from .types import (
     AcknowledgeBody,
     AlertDetail,
@@ -44,6 +46,8 @@ PROBE_INTERVAL = 4
 ROUTINE_FAILURE_MAX = 3
 # Maximum number of unacknowledged events that a node allows.
 ACK_PENDING_MAX = 100_000
+# Time in seconds after which processed events are acknowledged without waiting for a checkpoint.
+ACK_INTERVAL = 1
 UNAVAILABLE = (OSError, http.client.HTTPException)
 
 logger = logging.getLogger("vatra")
@@ -98,11 +102,16 @@ class Site:
             )
 
         self.tls = tls
+        self._connections = Connections()
         self._next_probe = 0.0
         self._first_failure = self._last_failure = float("-inf")
         self._has_lost_ack = False
         # For each subscription, the cursors of its current connection that can be acknowledged.
         self._unacknowledged: dict[object, deque[str]] = {}
+
+    def close(self) -> None:
+        """Closes the connection that is kept open between requests. A later request opens another."""
+        self._connections.close()
 
     def publish(
         self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
@@ -198,40 +207,76 @@ class Site:
     def respond(
         self, alert_id: str, response: ResponseDraft, seconds: float = RETRY_SECONDS
     ) -> WriteResult:
-        """Updates this member's response to an alert. Omitted fields keep their values."""
+        """Updates this member's response to an alert. Omitted fields keep their values.
+
+        The field `acknowledged` acknowledges the alert for the whole member, and so stops the page to its duty officer.
+        """
         path = f"alerts/{_quote(alert_id)}/response"
         receipt, _ = self._call("PUT", path, response, seconds)
         return cast(WriteResult, receipt)
 
     def follow(
-        self, name: str, parameters: StreamParameters | None = None
+        self,
+        name: str,
+        parameters: StreamParameters | None = None,
+        *,
+        checkpoints: bool = False,
+        acknowledge: bool = False,
     ) -> Iterator[Event]:
         """Yields a subscription's events indefinitely, at least once each and in order for each record.
 
         It also yields `vatra.reset`, which has no `subject`. All stored events follow it, and a record that is not among
-        them no longer exists. The node pauses after `max_ack_pending` (100) events that you have not acknowledged.
+        them no longer exists. They end at the next checkpoint with `caught_up`, which is yielded only with `checkpoints`.
+
+        The node pauses after `max_ack_pending` (100) events that you have not acknowledged. With `acknowledge`, an event
+        counts as processed when you ask for the next one, and the acknowledgements are combined. The event at which you
+        leave the loop, by `break` or an exception, is delivered again.
         """
-        for event in self.stream({"name": name, **(parameters or {})}):
-            if event.get("subject") or event["type"] == "vatra.reset":
-                yield event
+        unacknowledged = None
+        acknowledge_at = float("-inf")
+        try:
+            for event in self.stream({"name": name, **(parameters or {})}):
+                is_checkpoint = event["type"] == "vatra.checkpoint"
+                is_change = event.get("subject") or event["type"] == "vatra.reset"
+                if is_change or (is_checkpoint and checkpoints):
+                    yield event
+                if not acknowledge:
+                    continue
+
+                # The node also sends a checkpoint as soon as it waits for an acknowledgement.
+                unacknowledged = event
+                if is_checkpoint or time.monotonic() >= acknowledge_at:
+                    unacknowledged = None
+                    self.acknowledge(name, event)
+                    acknowledge_at = time.monotonic() + ACK_INTERVAL
+        finally:
+            # A refusal must not hide the reason why the loop has ended.
+            if unacknowledged:
+                with contextlib.suppress(Refused):
+                    self.acknowledge(name, unacknowledged)
 
     def stream(self, query: Mapping[str, object], cursor: str = "") -> Iterator[Event]:
         """Yields the events after `cursor` indefinitely, including checkpoints and resets."""
-        path = f"stream.ndjson?{_encode(query)}"
+        query = dict(query)
         while True:
+            path = f"stream.ndjson?{_encode(query)}"
             self._has_lost_ack = False
             unacknowledged: deque[str] = deque(maxlen=ACK_PENDING_MAX)
             if "name" in query:
                 self._unacknowledged[query["name"]] = unacknowledged
 
             try:
-                with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
+                with self._open_stream(path, cursor) as stream:
                     # Discard a truncated line. The event is sent again in full after reconnecting.
                     while (line := stream.readline()).endswith(b"\n"):
                         event: Event = json.loads(line)
                         cursor = event["cursor"]
                         if "name" in query:
                             unacknowledged.append(cursor)
+
+                        # Until then, the next node may not have learned of the reset.
+                        if event["data"].get("caught_up"):
+                            query.pop("reset", None)
                         yield event
 
                         # Without an acknowledgement, the node may hold back further events.
@@ -251,9 +296,7 @@ class Site:
             pass
 
         try:
-            self._send(
-                "POST", f"subscriptions/{_quote(name)}/acknowledge", body, {}
-            ).close()
+            self._request("POST", f"subscriptions/{_quote(name)}/acknowledge", body, {})
             return True
         except (OSError, http.client.HTTPException, Refused) as error:
             if isinstance(error, Refused) and error.status != 409:
@@ -277,8 +320,7 @@ class Site:
         deadline = time.monotonic() + seconds
         while True:
             try:
-                with self._send(method, path, body, headers or {}) as response:
-                    return json.load(response), response.getheader("ETag", "")
+                return self._request(method, path, body, headers or {})
             except UNAVAILABLE as error:
                 if time.monotonic() > deadline:
                     raise
@@ -305,7 +347,7 @@ class Site:
         for node in self.nodes[1:]:
             try:
                 for path in (probe, "/api/v1/me"):
-                    self._send_to(node, PROBE_TIMEOUT, "GET", path, None, {}).close()
+                    self._probe(node, path)
             except (OSError, http.client.HTTPException, Refused):
                 continue
 
@@ -336,50 +378,53 @@ class Site:
         self.nodes.append(self.nodes.pop(0))
         time.sleep(PAUSE)
 
-    def _send(
+    def _request(
         self, method: str, path: str, body: object, headers: Mapping[str, str]
-    ) -> http.client.HTTPResponse:
-        return self._send_to(
-            self.nodes[0], SILENCE_MAX, method, f"/api/v1/{path}", body, headers
-        )
+    ) -> tuple[Any, str]:
+        """Like `_call`, but makes only one attempt."""
+        request = self._prepare(method, f"/api/v1/{path}", body, headers)
+        response, content = self._connections.exchange(request)
+        self._check(response, content)
+        return json.loads(content), response.getheader("ETag", "")
 
-    def _send_to(
-        self,
-        node: urllib.parse.SplitResult,
-        timeout: float,
-        method: str,
-        path: str,
-        body: object,
-        headers: Mapping[str, str],
-    ) -> http.client.HTTPResponse:
-        connection: http.client.HTTPConnection
-        if node.scheme == "https":
-            connection = http.client.HTTPSConnection(
-                node.netloc, timeout=timeout, context=self.tls
-            )
-        else:
-            connection = http.client.HTTPConnection(node.netloc, timeout=timeout)
+    def _probe(self, node: urllib.parse.SplitResult, path: str) -> None:
+        request = self._prepare("GET", path, None, {})
+        request = request._replace(node=node, timeout=PROBE_TIMEOUT)
+        self._check(*self._connections.exchange(request))
 
-        common = {
+    def _open_stream(self, path: str, cursor: str) -> http.client.HTTPResponse:
+        headers = {"Last-Event-ID": cursor}
+        request = self._prepare("GET", f"/api/v1/{path}", None, headers)
+        response = self._connections.open_stream(request)
+
+        content = b""
+        if response.status >= 300:
+            with response:
+                content = response.read()
+        self._check(response, content)
+        return response
+
+    def _prepare(
+        self, method: str, path: str, body: object, headers: Mapping[str, str]
+    ) -> Request:
+        """Returns a request to the current node."""
+        headers = {
+            **headers,
             "Authorization": f"Bearer {self.token}",
             "Content-Type": "application/json",
-            "Connection": "close",
         }
-        connection.request(
-            method,
-            path,
-            None if body is None else json.dumps(body),
-            {**headers, **common},
+        content = None if body is None else json.dumps(body).encode()
+        return Request(
+            self.nodes[0], self.tls, SILENCE_MAX, method, path, content, headers
         )
-        response = connection.getresponse()
 
+    def _check(self, response: http.client.HTTPResponse, content: bytes) -> None:
+        """Raises the error that a response reports, if any."""
         if response.status < 300:
             self._last_failure = float("-inf")
-            return response
+            return
 
-        with response:
-            text = response.read().decode(errors="replace")
-
+        text = content.decode(errors="replace")
         if response.status == 429 or response.status >= 500:
             raise ConnectionError(f"HTTP {response.status}: {text}")
         if "json" in response.getheader("Content-Type", ""):

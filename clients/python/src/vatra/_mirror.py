@@ -1,133 +1,300 @@
-"""A local copy of the alerts that match a filter, kept current through restarts and failovers."""
+"""A local copy of the alerts or contacts that match a filter, kept current through restarts and failovers."""
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
-import json
 import os
-from collections.abc import Callable, Iterator, Mapping
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping
+from datetime import datetime
+from typing import Any
 
-from ._client import Site, alert_of, logger
-from .types import AlertView, Event
+from ._client import ACK_INTERVAL, UNAVAILABLE, Refused, Site, logger
+from ._journal import Journal
+from ._on_call import lists_contact, next_refresh, parse_time
+from .types import AlertView, ContactView, Event, OnCall
 
 # The portable cursor that covers no event. Unlike a first connection, it replays the `left` events too.
 EMPTY_CURSOR = "p1."
+# The key of the on-call list in the file. The other keys are the IDs of records.
+ON_CALL = "on-call"
 
 
 class Mirror:
-    """The alerts that a list with `filters` returns, saved in plain text at `path` together with their cursor.
+    """The records that a list with `filters` returns, saved in plain text at `path` together with their cursor.
 
-    `on_update` receives each new or changed alert, and `on_remove` the ID of each alert that no longer matches or
-    exists. Both must be idempotent: after a crash, the changes since the last checkpoint are reported again.
+    A mirror has the attribute `alerts`, or `contacts` if `filters` has `"record": "contact"`. A mirror of contacts also
+    keeps `on_call`, as of the time `on_call_at`, and passes it to `on_call_update` when it has changed.
+
+    `on_update` receives each new or changed record, and `on_remove` the ID of each record that no longer matches or
+    exists. Both must be idempotent: after a crash, the changes since the last save are reported again.
+
+    With `name`, the mirror follows that named subscription, which nothing else may use. Urgent alerts then overtake its
+    backlog, and the site reports when it is late.
+
+    Creating a mirror only reads its file, so it is safe while another process runs the mirror.
     """
+
+    alerts: dict[str, AlertView]
+    contacts: dict[str, ContactView]
 
     def __init__(
         self,
         site: Site,
         path: str | os.PathLike[str],
         filters: Mapping[str, str] | None = None,
-        on_update: Callable[[AlertView], object] = lambda alert: None,
-        on_remove: Callable[[str], object] = lambda alert_id: None,
+        on_update: Callable[[AlertView], object]
+        | Callable[[ContactView], object] = lambda record: None,
+        on_remove: Callable[[str], object] = lambda record_id: None,
+        *,
+        name: str | None = None,
+        on_call_update: Callable[[list[OnCall]], object] = lambda on_call: None,
     ) -> None:
         self._site = site
-        self._path = os.fspath(path)
         self._filters = dict(filters or {})
-        self._on_update = on_update
+        self._name = name
+        self._on_update: Callable[[Any], object] = on_update
         self._on_remove = on_remove
+        self._on_call_update = on_call_update
 
-        try:
-            with open(self._path, encoding="utf-8") as file:
-                saved = json.load(file)
-        except FileNotFoundError:
-            saved = {}
+        self._kind = self._filters.get("record", "alert")
+        if self._kind not in ("alert", "contact"):
+            raise ValueError(
+                f'the filter record must be "alert" or "contact", not {self._kind!r}; use one mirror for each'
+            )
+        if "name" in self._filters:
+            raise ValueError("name is not a filter; pass it as the argument name")
 
-        self.alerts: dict[str, AlertView] = saved.get("alerts", {})
-        self._cursor: str = saved.get("cursor", "")
-        self._saved_cursor = ""
-        # The alerts that the current store has not sent yet. They are removed once the stream has caught up.
-        self._unconfirmed = set(saved.get("unconfirmed", []))
-        # An earlier process may have reported alerts that it did not save.
-        self._may_have_unsaved = bool(saved)
+        self._journal = Journal(os.fspath(path))
+        saved = self._journal.load()
+        values, state, is_intact = saved or ({}, {}, False)
+
+        on_call = values.pop(ON_CALL, {}) if self._kind == "contact" else {}
+        self.on_call: list[OnCall] = on_call.get("items", [])
+        self.on_call_at: str | None = on_call.get("at")
+        # The period, by the node's clock, in which the list needs no refresh unless a contact changes.
+        self._on_call_period: tuple[datetime, datetime] | None = None
+        self._has_contact_changed = False
+        # The members whose call lists have details of a contact that was removed.
+        self._withdrawn: set[str] = set()
+
+        self._records: dict[str, Any] = {
+            key: value
+            for key, value in values.items()
+            if value.get("record") == self._kind
+        }
+        if self._kind == "alert":
+            self.alerts = self._records
+        else:
+            self.contacts = self._records
 
         # Another token may have another clearance.
         token_hash = hashlib.sha256(site.token.encode()).hexdigest()[:16]
-        self._selection = [self._filters, token_hash]
-        if saved.get("selection") != self._selection:
-            self._cursor = EMPTY_CURSOR if self._may_have_unsaved else ""
-            self._unconfirmed = set(self.alerts)
+        self._selection = [self._filters, token_hash, *([name] if name else [])]
+        self._cursor: str = state.get("cursor", "")
+        self._saved_state = state
+        # The keys whose values differ from those in the file.
+        self._unsaved = values.keys() - self._records.keys()
+        # An earlier process may have reported records that it did not save.
+        self._may_have_unsaved = saved is not None
+        # Whether the stream has caught up since it last began with the oldest event.
+        self._is_complete = True
+        # The records that the stream has not sent since then. They are removed once it has caught up.
+        self._unconfirmed: set[str] = set()
+
+        is_same = state.get("selection") == self._selection and not self._unsaved
+        if not (is_intact and is_same and state["complete"]):
+            self._start_over()
 
     def run(self) -> None:
-        """Follows the site indefinitely. Raises `Refused` if a node rejects the token or the filter."""
-        for _ in self._checkpoints():
-            pass
+        """Follows the site indefinitely. Raises `Refused` if a node rejects the token, the filter or the name."""
+        with self._following():
+            for _ in self._checkpoints():
+                pass
 
     def catch_up(self) -> None:
-        """Like `run`, but returns as soon as `alerts` equals the state of a node.
+        """Like `run`, but returns as soon as the copy equals the state of a node.
 
         It first leaves an isolated node, if a sibling is connected.
         """
-        # Each node is tried at most once, in case they all keep changing their state.
-        for _ in range(len(self._site.nodes)):
-            checkpoints = self._checkpoints()
-            last = next(it for it in checkpoints if it["data"].get("caught_up"))
-            if not self._site._move_to_better_node(last):
-                return
+        with self._following():
+            # Each node is tried at most once, in case they all keep changing their state.
+            for _ in range(len(self._site.nodes)):
+                with contextlib.closing(self._checkpoints()) as checkpoints:
+                    last = next(it for it in checkpoints if it["data"].get("caught_up"))
+                if not self._site._move_to_better_node(last):
+                    return
 
-    def _checkpoints(self) -> Iterator[Event]:
+    @contextlib.contextmanager
+    def _following(self) -> Iterator[None]:
+        """Prepares the file for writing."""
+        # Two processes with one subscription would each acknowledge events that the other has not received.
+        with self._journal.lock() if self._name else contextlib.nullcontext():
+            if self._name and self._journal.has_changed():
+                self._may_have_unsaved = True
+                self._start_over()
+            if self._journal.has_leftovers:
+                self._save()
+
+            try:
+                yield
+            except Refused as error:
+                # The subscription was removed. The next start creates it again, without its position.
+                if self._name and error.status == 404:
+                    self._start_over()
+                    self._save()
+                raise
+
+    def _start_over(self) -> None:
+        """Makes the next stream begin with the oldest event."""
+        self._is_complete = False
+        self._unconfirmed = set(self._records)
+        self._cursor = EMPTY_CURSOR if self._may_have_unsaved and not self._name else ""
+
+    def _checkpoints(self) -> Generator[Event, None, None]:
         """Applies the events of the site indefinitely, and yields each checkpoint once it has been saved."""
-        query = {**self._filters, "record": "alert", "from": "start"}
+        query: dict[str, object] = {
+            **self._filters,
+            "record": self._kind,
+            "from": "start",
+        }
+        if self._name:
+            query["name"] = self._name
+            if not self._is_complete:
+                query["reset"] = True
+
+        save_at = float("-inf")
         for event in self._site.stream(query, self._cursor):
             self._apply(event)
             self._cursor = event["cursor"]
 
-            if event["type"] == "vatra.checkpoint":
+            # The node also sends a checkpoint as soon as it waits for an acknowledgement.
+            is_checkpoint = event["type"] == "vatra.checkpoint"
+            if is_checkpoint or time.monotonic() >= save_at:
+                # In this order, because the site does not repeat what was acknowledged.
                 self._save()
+                if self._name:
+                    self._site.acknowledge(self._name, event)
+                save_at = time.monotonic() + ACK_INTERVAL
+
+            if is_checkpoint:
+                if self._kind == "contact":
+                    self._refresh_on_call(event["time"])
                 yield event
 
     def _apply(self, event: Event) -> None:
-        alert_id = event.get("subject")
-        alert = alert_of(event)
+        record_id = event.get("subject")
+        has_record = event["data"].get("record") == self._kind
 
-        if alert and not event["type"].endswith(".left"):
-            if self.alerts.get(alert["id"]) != alert:
-                self._on_update(alert)
-                self.alerts[alert["id"]] = alert
-            self._unconfirmed.discard(alert["id"])
-        elif alert_id:
-            self._remove(alert_id)
+        if record_id and has_record and not event["type"].endswith(".left"):
+            self._put(record_id, event["data"])
+        elif record_id:
+            self._remove(record_id)
         elif event["type"] == "vatra.reset":
-            logger.info("reading all alerts again: %s", event["data"].get("reason"))
-            self._unconfirmed = set(self.alerts)
+            logger.info("reading all records again: %s", event["data"].get("reason"))
+            self._is_complete = False
+            self._unconfirmed = set(self._records)
+        elif event["type"] == "vatra.incomplete":
+            logger.warning("the copy is incomplete: %s", event["data"].get("reason"))
         elif event["data"].get("caught_up"):
             for unconfirmed in list(self._unconfirmed):
                 self._remove(unconfirmed)
+            self._is_complete = True
             self._may_have_unsaved = False
 
-    def _remove(self, alert_id: str) -> None:
-        if alert_id in self.alerts or self._may_have_unsaved:
-            self._on_remove(alert_id)
+    def _put(self, record_id: str, record: object) -> None:
+        if self._records.get(record_id) != record:
+            self._on_update(record)
+            self._unsaved.add(record_id)
+            self._records[record_id] = record
+            self._has_contact_changed = True
+        self._unconfirmed.discard(record_id)
 
-        self.alerts.pop(alert_id, None)
-        self._unconfirmed.discard(alert_id)
-        self._saved_cursor = ""
+    def _remove(self, record_id: str) -> None:
+        if record_id in self._records or self._may_have_unsaved:
+            self._on_remove(record_id)
 
-    def _save(self) -> None:
-        """Replaces the file atomically, if anything has changed."""
-        if self._saved_cursor == self._cursor:
+        if record_id in self._records:
+            self._unsaved.add(record_id)
+            del self._records[record_id]
+            self._has_contact_changed = True
+        self._unconfirmed.discard(record_id)
+
+        for member in self.on_call:
+            if lists_contact(member, record_id):
+                self._withdrawn.add(member["member"])
+
+    def _refresh_on_call(self, node_time: str) -> None:
+        """Asks who is on call, if that may have changed. After a failure, the next checkpoint tries again."""
+        now = parse_time(node_time)
+        period = self._on_call_period
+        is_current = period and period[0] <= now < period[1] and not self._withdrawn
+
+        # Each request is costly for the node, so the changes of a replay cause only one.
+        if is_current and not (self._has_contact_changed and self._is_complete):
             return
 
+        try:
+            on_call = self._site._request("GET", "on-call", None, {})[0]["items"]
+        except Refused as error:
+            if error.status != 403:
+                raise
+            if period is None:
+                logger.warning("this token may not read who is on call: %s", error)
+            self._set_on_call([], None)
+        except UNAVAILABLE as error:
+            logger.warning("failed to read who is on call: %s", error)
+            self._on_call_period = None
+
+            # The details of an erased contact must not wait for the node.
+            kept = [it for it in self.on_call if it["member"] not in self._withdrawn]
+            self._set_on_call(kept, self.on_call_at)
+            return
+        else:
+            self._set_on_call(on_call, node_time)
+
+        self._has_contact_changed = False
+        self._on_call_period = (
+            now,
+            next_refresh(now, self.on_call, self.contacts.values()),
+        )
+
+    def _set_on_call(self, on_call: list[OnCall], at: str | None) -> None:
+        previous = self.on_call, self.on_call_at
+        self.on_call, self.on_call_at = on_call, at
+        try:
+            if on_call != previous[0]:
+                self._on_call_update(on_call)
+        except BaseException:
+            # The next refresh must report the change again.
+            self.on_call, self.on_call_at = previous
+            raise
+
+        self._unsaved.add(ON_CALL)
+        self._withdrawn.clear()
+        self._save()
+
+    def _save(self) -> None:
         state = {
             "selection": self._selection,
             "cursor": self._cursor,
-            "alerts": self.alerts,
-            "unconfirmed": sorted(self._unconfirmed),
+            "complete": self._is_complete,
         }
-        partial = f"{self._path}.part"
-        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-        with open(descriptor, "w", encoding="utf-8") as file:
-            json.dump(state, file)
-            file.flush()
-            os.fsync(descriptor)
 
-        os.replace(partial, self._path)
-        self._saved_cursor = self._cursor
+        if not self._journal.can_append():
+            keys = [*self._records, ON_CALL] if self.on_call_at else self._records
+            self._journal.rewrite({key: self._value(key) for key in keys}, state)
+        elif self._unsaved or state != self._saved_state:
+            self._journal.append(
+                {key: self._value(key) for key in self._unsaved}, state
+            )
+
+        self._unsaved.clear()
+        self._saved_state = state
+
+    def _value(self, key: str) -> object:
+        """Returns what the file must have under `key`, or None."""
+        if key == ON_CALL and self.on_call_at:
+            return {"at": self.on_call_at, "items": self.on_call}
+        return self._records.get(key)

@@ -970,6 +970,54 @@ class ResponseDraft(TypedDict, total=False):
     sightings: list[Sighting]
 
 
+class Fallback(TypedDict):
+    as_of: str
+    contact: str
+    name: str
+    phones: list[Phone]
+
+
+Period = TypedDict("Period", {"from": str, "to": Union[str, None]})
+
+
+class OnShift(TypedDict):
+    as_of: Union[str, None]
+    contact: str
+    duty: ShiftDuty
+    emails: list[str]
+    name: str
+    phones: list[Phone]
+    until: str
+
+
+class _OnCallRequired(TypedDict):
+    as_of: Union[str, None]
+    contact: Union[str, None]
+    fallbacks: list[Fallback]
+    gap: Union[Period, None]
+    local_time: Union[str, None]
+    member: str
+    name: Union[str, None]
+    next: Union[int, None]
+    people: list[OnShift]
+    phones: list[Phone]
+    tlp: Union[Tlp, None]
+    unanswered: int
+    unreachable: bool
+
+
+class _OnCallOptional(TypedDict, total=False):
+    phone_order: dict[str, list[int]]
+
+
+class OnCall(_OnCallRequired, _OnCallOptional):
+    pass
+
+
+class OnCallList(TypedDict):
+    items: list[OnCall]
+
+
 class RemovedRecord(TypedDict):
     id: str
     kind: str
@@ -1273,6 +1321,7 @@ StreamParameters = TypedDict("StreamParameters", {
     "place": str,
     "realm": str,
     "record": str,
+    "reset": bool,
     "sector": str,
     "severity": str,
     "status": str,
