@@ -20,7 +20,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .with("status", "active")
         .with("min_severity", "severe");
 
-    let mut mirror = client.mirror("alerts.json", filters)?;
+    let mut mirror = client
+        .mirror("alerts.json", filters)?
+        .named("mirror-example");
     let Err(error) = mirror
         .run(|change| match change {
             MirrorChange::Updated(alert) => println!("show {} {:?}", alert.id, alert.title),

@@ -118,6 +118,15 @@ impl Events {
                     EventData::Checkpoint { isolated: true, .. } => Condition::Isolated,
                     _ => Condition::Good,
                 };
+
+                // Until then, the next node may not have learned of the reset.
+                if let EventData::Checkpoint {
+                    caught_up: true, ..
+                } = event.data
+                {
+                    self.query.reset = false;
+                }
+
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
                 if self.node.url() != stream.url() {
                     self.node = self.client.only(stream.url());
@@ -156,6 +165,16 @@ impl Events {
             self.stream = None;
         }
         has_moved
+    }
+
+    /// Makes each new connection ask for a reset, until the stream has caught up.
+    pub(crate) fn request_reset(&mut self) {
+        self.query.reset = true;
+    }
+
+    /// Returns a client for the node that sent the last event.
+    pub(crate) fn node(&self) -> &Client {
+        &self.node
     }
 
     fn unacknowledged(&self) -> MutexGuard<'_, VecDeque<CursorText>> {

@@ -10,6 +10,7 @@
 //!    subscription resumes there after a restart.
 //!
 //! A service that needs the current alerts rather than their events uses [`Client::mirror`] instead of steps 3 and 4.
+//! [`Client::contact_mirror`] keeps the roster and who is on call.
 //!
 //! Programs without an async runtime can use [`blocking::wait`]. The crate's `examples` directory has complete programs.
 //!
@@ -41,6 +42,6 @@ pub use body::{Download, LineStream};
 pub use client::{Client, Config};
 pub use error::Error;
 pub use events::Events;
-pub use mirror::{Mirror, MirrorChange};
+pub use mirror::{Mirror, MirrorChange, MirrorRecord, OnCallSnapshot};
 pub use vatra_api_types::{self as types, routes};
 pub use {reqwest, rustls, vatra_protocol as protocol, vatra_schema as schema};
