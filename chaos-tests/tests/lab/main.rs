@@ -59,6 +59,7 @@ mod markers;
 mod markings;
 mod merging_consumers;
 mod meshes;
+mod mirrors;
 mod mounted_files;
 mod network;
 mod non_interference;

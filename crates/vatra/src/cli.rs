@@ -30,6 +30,7 @@ mod join;
 mod lab;
 mod link;
 mod member;
+mod mirror;
 mod node;
 mod node_connectors;
 mod node_keys;
@@ -98,6 +99,11 @@ enum Command {
     Console(console::ConsoleArgs),
     /// Stream events from a node as they are committed.
     Tail(tail::TailArgs),
+    /// Keep a copy of the matching alerts or contacts, and print its changes as JSON lines.
+    ///
+    /// Prints `put` for each saved record, `put` and `delete` for each change, and `synced` when the copy first equals
+    /// the node. To fail over, list the addresses of all nodes of the site in --api or VATRA_API, separated by commas.
+    Mirror(mirror::MirrorArgs),
     /// Manage the site's named subscriptions.
     #[command(subcommand)]
     Subscription(subscription::SubscriptionCommand),
@@ -254,6 +260,7 @@ fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
         Command::Duty(args) => duty::run(&args, &target, &mut out)?,
         Command::Console(args) => console::run(&args, &target, &mut out)?,
         Command::Tail(args) => tail::run(&args, &target, &mut out)?,
+        Command::Mirror(args) => mirror::run(&args, &target, &mut out)?,
         Command::Subscription(command) => subscription::run(command, &target.connect()?, &mut out)?,
         Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
         Command::Source(command) => source::run(command, &target.connect()?, &mut out)?,

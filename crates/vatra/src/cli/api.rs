@@ -37,14 +37,24 @@ impl Api {
         read_timeout: Duration,
         tls: &TlsArgs,
     ) -> anyhow::Result<Api> {
-        let client = Client::with_config(
-            &[url],
-            Config {
-                tls: tls.config(url)?,
-                read_timeout,
-            },
-        )
-        .map_err(|_| {
+        Api::for_nodes(&[url], token, read_timeout, tls)
+    }
+
+    /// Like [`Api::new`], but for a client that fails over between the nodes at `urls`.
+    pub(crate) fn for_nodes(
+        urls: &[&str],
+        token: Option<&str>,
+        read_timeout: Duration,
+        tls: &TlsArgs,
+    ) -> anyhow::Result<Api> {
+        let tls = urls.iter().find_map(|url| tls.config(url).transpose());
+        let config = Config {
+            tls: tls.transpose()?,
+            read_timeout,
+        };
+
+        let client = Client::with_config(urls, config).map_err(|_| {
+            let url = urls.join(",");
             usage(format!(
                 "invalid API URL {url:?}: expected http://HOST:PORT or https://HOST:PORT"
             ))

@@ -25,6 +25,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Integrations",
         &[
             "tail",
+            "mirror",
             "subscription",
             "sink",
             "source",

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{ArgMatches, Args};
 use vatra_api_types::routes::Live;
-use vatra_client::Error;
 use vatra_client::blocking::wait;
+use vatra_client::{Config, Error};
 use vatra_config::{ADMIN_TOKEN_FILE, CONFIG_FILE, ConfigFile, HELPER_TOKEN_FILE};
 
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
@@ -82,6 +82,24 @@ impl Target {
         self.tls
             .check(&url, self.api.is_none() && self.dir.is_some())?;
 
+        Api::new(&url, self.token()?.as_deref(), io_timeout, &self.tls)
+    }
+
+    /// Returns a client that fails over between the selected addresses, which commas separate. Sends no request.
+    pub(crate) fn connect_to_site(&self) -> anyhow::Result<Api> {
+        let list = self.url()?;
+        let urls = Vec::from_iter(list.split(',').map(str::trim));
+        for url in &urls {
+            self.tls
+                .check(url, self.api.is_none() && self.dir.is_some())?;
+        }
+
+        let timeout = Config::default().read_timeout;
+        Api::for_nodes(&urls, self.token()?.as_deref(), timeout, &self.tls)
+    }
+
+    /// Returns the token from `--token`, `--dir` or `VATRA_TOKEN`, in that order of precedence.
+    fn token(&self) -> anyhow::Result<Option<String>> {
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.trim().to_owned()),
             (None, Some(dir)) => match read_token(&dir.join(ADMIN_TOKEN_FILE)) {
@@ -100,7 +118,7 @@ impl Target {
             },
             (None, None) => env_var("VATRA_TOKEN")?,
         };
-        Api::new(&url, token.as_deref(), io_timeout, &self.tls)
+        Ok(token)
     }
 
     /// Returns a client for the API at `url`, with the token in `token_file`, or else that of `--token` or `VATRA_TOKEN`.
