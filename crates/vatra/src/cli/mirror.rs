@@ -18,7 +18,7 @@ use tracing_subscriber::filter::dynamic_filter_fn;
 use tracing_subscriber::prelude::*;
 use vatra_api_types::Filters;
 use vatra_client::blocking::wait;
-use vatra_client::{Mirror, MirrorChange, MirrorRecord, OnCallSnapshot};
+use vatra_client::{Error, Mirror, MirrorChange, MirrorRecord, OnCallSnapshot};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::view::{AlertView, ContactView};
 
@@ -100,18 +100,25 @@ pub(crate) fn run(args: &MirrorArgs, target: &Target, out: &mut Printer) -> anyh
 
     let filters = Filters(args.filters.clone());
     let is_contact = |(name, value): &(String, String)| name == "record" && value == "contact";
-    if args.filters.iter().any(is_contact) {
-        serve(client.contact_mirror(&args.file, filters)?, args, out)
+    let result = if args.filters.iter().any(is_contact) {
+        serve(client.contact_mirror(&args.file, filters), args, out)
     } else {
-        serve(client.mirror(&args.file, filters)?, args, out)
-    }
+        serve(client.mirror(&args.file, filters), args, out)
+    };
+
+    // The message of this error includes its cause, which would be printed twice.
+    result.map_err(|error| match error.downcast_ref() {
+        Some(Error::File { .. }) => anyhow::anyhow!("{error}"),
+        _ => error,
+    })
 }
 
 fn serve<R: Printable>(
-    mut mirror: Mirror<R>,
+    opened: Result<Mirror<R>, Error>,
     args: &MirrorArgs,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
+    let mut mirror = opened?;
     if let Some(name) = &args.name {
         mirror = mirror.named(name);
     }
