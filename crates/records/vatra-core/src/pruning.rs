@@ -666,8 +666,11 @@ impl PruneScan {
         snapshot: &Snapshot,
         alert: &AlertView,
     ) -> Result<bool, CoreError> {
-        let Some(tombstone) = crate::tombstones::for_pruning(alert) else {
-            return Ok(false);
+        let tombstone = match crate::tombstones::for_pruning(&self.views, snapshot, alert) {
+            Ok(Some(tombstone)) => tombstone,
+            Ok(None) => return Ok(false),
+            // The next scan tries again.
+            Err(_) => return Ok(true),
         };
 
         let mut stored = self.views.tombstones(snapshot, alert.id, self.member)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use vatra_projection::views::Views;
 use vatra_projection::views::tombstones::defeating;
 use vatra_protocol::{Audience, Class, RecordId};
 use vatra_replica::{Effect, Now};
@@ -13,10 +14,10 @@ use vatra_schema::view::{AlertView, EndReason, View};
 use vatra_schema::{Change, RecordKind};
 use vatra_store::Snapshot;
 
-use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::follow_up::Progress;
 use crate::local::LocalError;
+use crate::{ImportHistory, NodeCore};
 
 /// Number of tombstones in one publication. It fits the reserve that local writes leave of the smallest quota.
 const PUBLICATION_CHANGES: usize = 32;
@@ -36,16 +37,30 @@ fn is_defeated(view: &View) -> bool {
 }
 
 /// Returns the tombstone that must outlive `alert`, if it is an imported alert that has ended outside an exercise.
-pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
-    let is_needed =
-        alert.external_id.is_some() && alert.exercise.is_none() && alert.status.is_terminal();
-    is_needed.then(|| Tombstone {
+///
+/// An expiry counts as an ending only if a person has set it. That of the source also keeps the item from being imported.
+pub(crate) fn for_pruning(
+    views: &Views,
+    snapshot: &Snapshot,
+    alert: &AlertView,
+) -> Result<Option<Tombstone>, LocalError> {
+    if alert.external_id.is_none() || alert.exercise.is_some() {
+        return Ok(None);
+    }
+
+    let mut status = alert.status;
+    if !status.is_terminal() && ImportHistory::read(views, snapshot, alert)?.is_local("expires", "")
+    {
+        status = AlertStatus::Resolved;
+    }
+
+    Ok(status.is_terminal().then(|| Tombstone {
         record: alert.id,
-        status: alert.status,
+        status,
         erased: None,
         is_newer: false,
         audience: alert.audience.clone(),
-    })
+    }))
 }
 
 /// Returns the tombstones that keep the items of an erased alert from returning as part of another alert.
