@@ -6,8 +6,10 @@
 mod alarm_watch;
 mod alarms;
 mod chains;
+mod copies;
 mod disclosure;
 mod erasures;
+mod handover;
 mod inbox;
 mod intake;
 mod inventory;

@@ -47,8 +47,10 @@ pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::false_positives::{Decision, Report, Upkeep};
 pub(crate) use self::imported_alerts::{ImportScope, Occurrences};
-pub(crate) use self::kept_edits::{KeptEdits, Verdict, note_id, repeated_report};
-pub(crate) use self::large_imports::ListShard;
+pub(crate) use self::kept_edits::{
+    KeptEdits, Verdict, division_key, note_id, origins_key, repeated_report,
+};
+pub(crate) use self::large_imports::{ListShard, ShardAudiences};
 pub(crate) use self::list_edits::EditedShard;
 pub(crate) use self::lists::PageItem;
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod erasures;
 mod exercises;
 mod false_positives;
 mod item_audiences;
+mod kept_edits;
 mod labels;
 mod notes;
 pub mod probes;

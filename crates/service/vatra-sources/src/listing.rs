@@ -205,6 +205,17 @@ impl Source {
         Ok(true)
     }
 
+    /// Returns whether the source drops old items from its listing although they are still valid.
+    #[must_use]
+    pub fn is_rolling(&self) -> bool {
+        match (self.config.kind, self.config.format) {
+            (SourceKind::Taxii, _) => false,
+            (SourceKind::Cap, _) | (_, Some(DocumentFormat::Cap)) => true,
+            (SourceKind::Misp, _) => self.config.rolling || self.searches_period(),
+            _ => self.config.rolling,
+        }
+    }
+
     /// Makes `listing` that of a feed without any item.
     fn list_nothing(&self, listing: &mut Listing) {
         match (self.config.kind, self.config.format) {

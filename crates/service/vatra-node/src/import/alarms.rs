@@ -237,7 +237,10 @@ impl Imports {
             return false;
         };
 
-        let mut records = audiences.candidates().map(|it| key.record(it));
+        let all = audiences
+            .candidates()
+            .chain(audiences.wider.iter().map(Some));
+        let mut records = all.map(|it| key.record(it));
         let summary = records.find_map(|record| self.catalog.unchecked_summary(record));
         summary.is_some_and(|summary| summary.status.is_terminal())
     }

@@ -35,6 +35,7 @@ struct Part {
     sent: WallMs,
     event: Option<String>,
     is_warning: bool,
+    expires: Option<WallMs>,
 }
 
 /// Links that share messages, directly or through others.
@@ -85,6 +86,7 @@ impl Part {
             sent: lineage.sent,
             event: draft.event.clone(),
             is_warning: lineage.role_of(lineage.first()) == Some(Role::Warning),
+            expires: draft.expires,
         })
     }
 }
@@ -123,7 +125,14 @@ impl Import<'_> {
             return Ok(order);
         }
 
+        let horizon = self.retention_horizon();
         for chain in chains_of(links) {
+            // A message that expired before the horizon is skipped, so it would not end the earlier ones.
+            let mut parts = chain.links.iter().flat_map(|index| &links[*index].parts);
+            if parts.any(|part| part.expires.is_some() && part.expires < horizon) {
+                continue;
+            }
+
             // The warnings of one message have one time, and keep their order.
             let mut newest_first = Vec::from_iter(chain.links.iter().copied());
             newest_first.sort_by_key(|index| Reverse(links[*index].sent()));

@@ -3,26 +3,29 @@
 //! Unlike other erasures, it does not bar the item. What the source still allows, now or later, is imported as a successor
 //! with the [edits](KeptEdits) of people.
 
+mod additions;
+mod warnings;
+
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind};
-use vatra_core::ImportHistory;
+use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_formats::identity::fingerprint;
+use vatra_formats::import::cap::Lineage;
 use vatra_projection::follow_up::notes_on;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::AlertView;
 
+pub(super) use self::warnings::ErasedWarnings;
 use super::Sources;
+use super::copies::Chain;
 use super::plan::{was_absent, was_moved};
 use super::source_report::Report;
 use crate::read::{KeptEdits, RecordReader};
-use crate::records::{NewAlert, Notice, OnExisting};
+use crate::records::Notice;
 use crate::sink_trust::source_key;
 
 /// The classification of a notice that asks the desk for such an erasure.
@@ -34,10 +37,18 @@ const POLL_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time by which the notice of an erasure may precede the last successful poll without having reached it: one hour.
 const NOTICE_DELAY_MS: u64 = 3_600_000;
 
-/// An imported alert and its readdressed copies, oldest first.
-pub(super) struct Chain {
-    pub(super) versions: Vec<Arc<AlertView>>,
-    pub(super) history: ImportHistory,
+/// The prefix of the classification in which such a notice has the name of its source.
+pub(super) const SOURCE_PREFIX: &str = "restricted-by:";
+
+/// What a source has restricted, and who erases it.
+pub(super) struct Erasure<'a> {
+    pub(super) chain: &'a Chain,
+    /// The name of the source.
+    pub(super) source: &'a str,
+    /// The date of the restricting version.
+    pub(super) restricted_at: Option<WallMs>,
+    /// The reason of a person. A poll has none.
+    pub(super) reason: Option<String>,
 }
 
 /// A stored notice that asks the desk to erase an alert.
@@ -47,28 +58,21 @@ pub(super) struct Request {
     pub(super) tags: Vec<String>,
 }
 
-impl Chain {
-    pub(super) fn original(&self) -> &Arc<AlertView> {
-        &self.versions[0]
-    }
-
-    /// Returns an active version, or else the last one.
-    pub(super) fn current(&self) -> &Arc<AlertView> {
-        let versions = self.versions.iter();
-        let current = versions.max_by_key(|it| !it.status.is_terminal());
-        current.unwrap_or(self.original())
-    }
-
-    /// Returns the notice that `source` has restricted the chain, and that it was erased.
-    pub(super) fn erasure_notice(&self, source: &str, tags: Vec<String>) -> Notice {
-        let original = self.original();
+impl Erasure<'_> {
+    /// Returns the notice that the chain was erased. `additions` is the alert with the indicators that people had added.
+    pub(super) fn notice(&self, additions: Option<RecordId>, tags: Vec<String>) -> Notice {
+        let Erasure { chain, source, .. } = self;
+        let original = chain.original();
         let mut text = format!(
             "Source {source} has restricted content of alert {}, so that alert was erased with its responses and with \
              any text that people had added. Copies that others have already read cannot be recalled.",
             original.id
         );
-        if self.versions.len() > 1 {
+        if chain.current().id != chain.root {
             text += " It had been readdressed. A new alert goes only to those of its readers whom the source permits.";
+        }
+        if let Some(id) = additions {
+            text += &format!(" The indicators that people had added continue in alert {id}.");
         }
 
         Notice {
@@ -93,30 +97,37 @@ impl Sources {
         id: RecordId,
         reason: String,
     ) -> Result<Vec<RecordId>, ServiceError> {
-        let original = self.catalog.reader(caller).unchecked_original(id).await?;
-        let original = original.ok_or_else(|| not_restricted_error(id))?;
-
+        let member = self.context.member;
+        let root = self.catalog.reader(caller).root_of(id).await?;
         let reader = self.catalog.fully_cleared_reader();
-        let requests = reader
-            .erasure_requests(self.context.member, vec![original.id])
-            .await?;
-        let Some(source) = original.source().filter(|_| !requests.is_empty()) else {
+        let chain = reader.unchecked_chain(member, root).await?;
+        let chain = chain.ok_or_else(|| not_restricted_error(id))?;
+
+        let mut versions = Vec::from_iter(chain.versions.iter().map(|version| version.id));
+        let requests = reader.erasure_requests(member, versions.clone()).await?;
+        let tags = || requests.iter().flat_map(|request| &request.tags);
+
+        // An orphan need not show its source.
+        let asking = tags().find_map(|tag| tag.strip_prefix(SOURCE_PREFIX));
+        let Some(source) = asking.map(|name| chain.original().source().unwrap_or(name)) else {
             return Err(not_restricted_error(id));
         };
 
-        let chain = self.chain_of(original.clone()).await?;
         for version in &chain.versions {
             self.records.check_erasable(caller, version)?;
         }
 
-        let tags = requests.iter().flat_map(|request| &request.tags);
-        let dates = tags.filter_map(|tag| tag.strip_prefix(DATE_PREFIX)?.parse().ok());
-        let restricted_at = dates.max().map(WallMs);
-        self.erase_chain(caller, &chain, restricted_at, Some(reason))
-            .await?;
+        let dates = tags().filter_map(|tag| tag.strip_prefix(DATE_PREFIX)?.parse().ok());
+        let erasure = Erasure {
+            chain: &chain,
+            source,
+            restricted_at: dates.max().map(WallMs),
+            reason: Some(reason),
+        };
+        let additions = self.erase_chain(caller, &erasure).await?;
 
-        let tags = vec![reimport_tag(source), format!("erased:{}", original.id)];
-        let notice = chain.erasure_notice(source, tags);
+        let tags = vec![reimport_tag(source), format!("erased:{root}")];
+        let notice = erasure.notice(additions, tags);
         self.records
             .notify_desk(&Caller::of_source(source, Tlp::Red), notice)
             .await?;
@@ -124,46 +135,40 @@ impl Sources {
         // If this fails, the next scheduled poll finds the notice.
         let _ = timeout(POLL_START_TIMEOUT, self.run(source.to_owned(), None)).await;
 
-        let versions = chain.versions.iter().map(|version| version.id);
-        Ok(versions.filter(|version| *version != id).collect())
+        versions.retain(|version| *version != id);
+        Ok(versions)
     }
 
-    pub(super) async fn chain_of(&self, original: Arc<AlertView>) -> Result<Chain, ServiceError> {
-        let reader = self.catalog.fully_cleared_reader();
-        let mut chain = Chain {
-            versions: vec![original.clone()],
-            history: ImportHistory::default(),
-        };
-
-        chain
-            .versions
-            .extend(reader.unchecked_copies(original).await?);
-        chain.history = reader.import_history(chain.current().clone()).await?;
-        Ok(chain)
-    }
-
-    /// Keeps the edits of `chain` for a successor, and erases its versions. `restricted_at` is the date of the
-    /// restricting version, and `reason` is that of a person.
+    /// Keeps what people have done for a successor, and erases the versions of the chain. Returns the alert in which the
+    /// indicators that they had added continue.
     ///
     /// Fails with `Conflict` at the limit of erased changes. It can be repeated after any failure.
     pub(super) async fn erase_chain(
         &self,
         caller: &Caller,
-        chain: &Chain,
-        restricted_at: Option<WallMs>,
-        reason: Option<String>,
-    ) -> Result<(), ServiceError> {
-        let status = if self.prepare_successor(chain, restricted_at).await? {
+        erasure: &Erasure<'_>,
+    ) -> Result<Option<RecordId>, ServiceError> {
+        let chain = erasure.chain;
+        let source = Caller::of_source(erasure.source, Tlp::Red);
+
+        let has_successor = self.prepare_successor(&source, chain, erasure.restricted_at);
+        let status = if has_successor.await? {
             AlertStatus::Superseded
         } else {
             AlertStatus::Cancelled
         };
 
-        // The original goes last, because the copies are found through it.
+        self.note_messages(&source, chain).await?;
+        let mut additions = None;
+        if !has_ended(chain) {
+            additions = self.publish_additions(&source, chain).await?;
+        }
+
+        // The original goes last, because the notice is erased with it.
         for version in chain.versions.iter().rev() {
             match self
                 .records
-                .erase_restricted(caller, version.id, status, reason.clone())
+                .erase_restricted(caller, version.id, status, erasure.reason.clone())
                 .await
             {
                 Err(error) if error.kind == ServiceErrorKind::NotFound => {}
@@ -171,44 +176,40 @@ impl Sources {
             }
         }
 
-        Ok(())
+        Ok(additions)
     }
 
     /// Stores the edits of `chain`. Returns `false` instead if its item has ended, and therefore gets no successor.
     pub(super) async fn prepare_successor(
         &self,
+        caller: &Caller,
         chain: &Chain,
         restricted_at: Option<WallMs>,
     ) -> Result<bool, ServiceError> {
-        let (original, current) = (chain.original(), chain.current());
+        let current = chain.current();
         let reader = self.catalog.fully_cleared_reader();
-        let stored = reader.edit_notes(original.id).await?;
-
-        if current.status.is_terminal() && !was_absent(current) {
+        if has_ended(chain) {
             // An earlier attempt may have erased the active copy.
+            let stored = reader.edit_notes(chain.root).await?;
             let is_resumed = current.status == AlertStatus::Superseded && stored.count > 0;
             return Ok(is_resumed || was_moved(current));
         }
 
-        let mut edits = KeptEdits::of(current, &chain.history);
-        if current.id != original.id {
-            edits.set_readers(current.audience.clone());
+        let mut edits = KeptEdits::default();
+        if chain.is_orphan() {
+            edits = reader.noted_origins(current).await?;
+            edits.succeeds_orphan = true;
         }
+        edits.merge(chain.edits());
 
-        // A date in the future would bar the item until then.
-        edits.restricted_at = restricted_at.map(|date| date.min(wall()));
+        // A date in the future would bar the item until then, but the messages that the warning has must not return.
+        let has_lineage = Lineage::of_alert(chain.original()).is_some();
+        edits.restricted_at = restricted_at.map(|date| match current.source_modified() {
+            Some(sent) if has_lineage => date.min(wall().max(sent)),
+            _ => date.min(wall()),
+        });
 
-        let caller = Caller::of_source(original.source().unwrap_or_default(), Tlp::Red);
-        for (draft, nonce) in edits.into_notes(self.context.member, original.id, &stored) {
-            let note = NewAlert {
-                draft,
-                nonce: Some(nonce),
-                on_existing: OnExisting::Keep,
-            };
-            self.records
-                .create_alert(&caller, note, IfMatch::default())
-                .await?;
-        }
+        self.records.keep_edits(caller, chain.root, edits).await?;
         Ok(true)
     }
 
@@ -274,6 +275,12 @@ impl RecordReader {
         })
         .await
     }
+}
+
+/// Returns whether `chain` has ended for another reason than that its source no longer listed it.
+fn has_ended(chain: &Chain) -> bool {
+    let current = chain.current();
+    current.status.is_terminal() && !was_absent(current)
 }
 
 fn reimport_tag(source: &str) -> String {

@@ -25,6 +25,7 @@ use vatra_schema::enums::Tlp;
 use self::storage::{Entry, InboxStorage};
 pub(super) use self::submissions::Proposal;
 use super::Imports;
+use super::handover::Custody;
 use super::plan::ABSENT;
 use crate::context::Context;
 use crate::read::Catalog;
@@ -166,6 +167,50 @@ impl Inbox {
             )
         })
         .await
+    }
+
+    /// Removes the waiting submissions of `source` that the node with its `custody` has taken over.
+    pub(super) async fn hand_over(
+        &self,
+        source: &str,
+        custody: Custody,
+    ) -> Result<(), ServiceError> {
+        // An unreadable inbox is reported to whoever lists it.
+        let waiting = self.waiting_entries(source).await.unwrap_or_default();
+
+        let mut covered = BTreeSet::new();
+        for Entry {
+            submission,
+            modified,
+            ..
+        } in waiting
+        {
+            if submission.title.ends_with(ABSENT) || custody.covers(submission.at, modified) {
+                covered.insert(submission.id);
+            }
+        }
+        if covered.is_empty() {
+            return Ok(());
+        }
+
+        let turn = self.turn.clone().lock_owned().await;
+        self.write(turn, move |storage| storage.remove(&covered))
+            .await
+    }
+
+    /// Returns whether a submission of `source` waits for review, or may do so in an inbox that is unreadable.
+    pub(super) async fn has_waiting(&self, source: &str) -> bool {
+        let waiting = self.waiting_entries(source).await;
+        !waiting.is_ok_and(|entries| entries.is_empty())
+    }
+
+    async fn waiting_entries(&self, source: &str) -> Result<Vec<Entry>, ServiceError> {
+        let source = source.to_owned();
+        let is_waiting = move |it: &Submission| {
+            it.from_source && it.by == source && it.state == SubmissionState::Pending
+        };
+        self.with_storage(move |storage| storage.entries(is_waiting))
+            .await
     }
 
     /// Returns the IDs of the STIX indicators that are parts of the waiting drafts of `source`.

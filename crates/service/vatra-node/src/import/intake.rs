@@ -46,6 +46,8 @@ pub(super) struct Intake<'a> {
     pub(super) config: &'a SourceConfig,
     pub(super) caller: &'a Caller,
     pub(super) report: Report,
+    /// The position at which the poll has begun.
+    pub(super) start: Cursor,
 }
 
 impl Consumer for Intake<'_> {
@@ -58,6 +60,7 @@ impl Consumer for Intake<'_> {
 
     async fn apply(&mut self, document: Document) -> Result<(), PollError> {
         let provenance = self.provenance(document.mark);
+        let cleared_caller = self.cleared_caller();
         let mut import = self.begin(provenance.clone());
         add_left_out(&mut import.report, &document.left_out);
 
@@ -68,6 +71,7 @@ impl Consumer for Intake<'_> {
         let mut outdated = BTreeSet::new();
         for imported in document.items {
             self.report.clear_problem(&imported.external_id);
+            self.report.custody.record_item(imported.source_modified);
             if let Some(item) = admit(imported, self.config.tlp, &mut import.report) {
                 // An unpublished edit does not take back the published version that waits for review.
                 if !matches!(item.content, ItemContent::Restricted(label) if label <= Tlp::Green) {
@@ -86,6 +90,11 @@ impl Consumer for Intake<'_> {
         let inherited = self
             .inspect_list(&mut items, &mut import, document.is_repeat)
             .await?;
+
+        // The items are within `--tlp`, but a shard keeps the label that a person has given its values.
+        if inherited.label > Some(self.config.tlp) {
+            import.caller = &cleared_caller;
+        }
         let result = import.run(items).await;
 
         // The inbox forgets its decisions, so a version that a person has rejected would return to it.
@@ -227,9 +236,8 @@ impl<'a> Intake<'a> {
     ) -> Result<BTreeMap<RecordId, Tlp>, ServiceError> {
         let reader = self.sources.catalog.fully_cleared_reader();
         let ids = items.iter().map(|item| item.external_id.clone()).collect();
-        let generations = reader
-            .generations(self.sources.context.member, ids, None)
-            .await?;
+        let member = self.sources.context.member;
+        let generations = reader.generations(member, ids, None).await?;
 
         // An item that returns gets a new alert, which must not undo the readdressing of the last one.
         let readdressed = generations
@@ -237,9 +245,14 @@ impl<'a> Intake<'a> {
             .filter_map(Generations::readdressed)
             .collect();
         for original in reader.absent_as_copies(readdressed).await? {
-            if original.source() == Some(self.name()) && Lineage::of_alert(&original).is_none() {
-                let chain = self.sources.chain_of(original).await?;
-                self.sources.prepare_successor(&chain, None).await?;
+            if original.source() == Some(self.name())
+                && Lineage::of_alert(&original).is_none()
+                && let Some(chain) = reader.unchecked_chain(member, original.id).await?
+            {
+                let caller = self.cleared_caller();
+                self.sources
+                    .prepare_successor(&caller, &chain, None)
+                    .await?;
             }
         }
 
@@ -265,6 +278,10 @@ impl<'a> Intake<'a> {
                 tlp: alert.tlp,
                 ..Proposal::new(withdrawal(&alert, reason), provenance.clone())
             });
+        }
+
+        if self.config.kind == SourceKind::Taxii && !proposals.is_empty() {
+            self.report.custody.record_submission(&self.start);
         }
 
         for proposal in &proposals {

@@ -14,6 +14,7 @@ use vatra_api_types::{
     ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind, ServiceError,
     WriteResult,
 };
+use vatra_core::local::LocalError;
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
@@ -21,6 +22,7 @@ use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_runtime::audit::is_restricted;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_runtime::errors::service_error;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
@@ -28,9 +30,10 @@ use vatra_schema::view::AlertView;
 use self::audiences::AudiencesByNames;
 use super::alarm_watch::AlarmWatch;
 use super::chains::Link;
+use super::erasures::ErasedWarnings;
 use super::plan::{
-    Doubt, INDICATOR_RESTRICTED, Plan, Planner, Predecessor, RESTRICTED, Step, related_items,
-    was_absent, was_moved,
+    Doubt, INDICATOR_RESTRICTED, Plan, Planner, Predecessor, RESTRICTED, Step, has_lapsed,
+    related_items, was_absent, was_moved,
 };
 use super::report::ItemName;
 use super::versions::Generations;
@@ -274,10 +277,12 @@ impl Import<'_> {
             reports = self.reader.reports_in_force().await?;
         }
 
+        let member = self.imports.context.member;
         let trust = self.imports.context.trust();
+        let unmarked = BTreeSet::new();
         let mut plans = Vec::new();
         for (mut item, (audiences, related)) in items.into_iter().zip(prepared) {
-            let audiences = match audiences {
+            let mut audiences = match audiences {
                 Ok(audiences) => audiences,
                 Err(error) => {
                     plans.push(Err(error));
@@ -290,19 +295,59 @@ impl Import<'_> {
             holders.extend(known.flat_map(|it| &it.orphans).map(|(it, _)| it.clone()));
             holders.retain(|alert| !was_moved(alert));
 
+            let mut erased_warnings = ErasedWarnings::default();
+            if is_warning(&item) {
+                let known = related
+                    .iter()
+                    .filter_map(|id| generations.get_key_value(id));
+                let known = known.collect();
+                erased_warnings =
+                    ErasedWarnings::find(&self.reader, member, &item, known, &mut holders).await?;
+            }
+
+            let mut notes = Vec::new();
+            if let ItemContent::Alert(draft) = &mut item.content {
+                if erased_warnings.is_outdated(draft.source_modified, &holders) {
+                    plans.push(Ok(Plan::default()));
+                    continue;
+                }
+
+                if self.provenance.source.is_some() && erased_warnings.is_succeeded(&holders) {
+                    let has_copy = holders.iter().any(|it| origins.contains_key(&it.id));
+                    self.succeed_warning(draft, &erased_warnings.edits, has_copy);
+                    notes = erased_warnings.notes_for(member, draft);
+                    match self.prepare(&mut item, &mut by_names) {
+                        Ok(narrowed) => audiences = narrowed,
+                        Err(error) => {
+                            plans.push(Err(error));
+                            continue;
+                        }
+                    }
+                }
+            }
+
             let audience = self
                 .select_audience(&mut item, &audiences, &holders, &origins)
                 .await?;
+            if let Some(status) = self
+                .ended_among_more(&item, &audiences, audience.as_ref())
+                .await?
+            {
+                plans.push(Err(service_error(LocalError::Tombstoned(status))));
+                continue;
+            }
+
             let predecessors = self
                 .predecessors(&item, audience.as_ref(), &holders, &origins)
                 .await?;
             let is_polled = self.provenance.source.is_some() && !related.is_empty();
             let planner = Planner {
-                member: self.imports.context.member,
+                member,
                 epoch: trust.charter().current(),
                 provenance: &self.provenance,
                 clearance: self.caller.clearance(),
                 now,
+                horizon: self.retention_horizon(),
                 alarms: &alarms,
                 audience,
                 audiences: &audiences,
@@ -312,9 +357,22 @@ impl Import<'_> {
                 reports: &reports,
                 predecessors,
                 moves_alerts: self.moves_alerts(),
-                erased: &erased,
+                erased: if erased_warnings.has_ended {
+                    &related
+                } else if erased_warnings.outranks_marks {
+                    &unmarked
+                } else {
+                    &erased
+                },
             };
-            plans.push(planner.plan(&item.external_id, item.content));
+
+            let mut plan = planner.plan(&item.external_id, item.content);
+            if let Ok(plan) = &mut plan
+                && !plan.steps.is_empty()
+            {
+                plan.holds.append(&mut notes);
+            }
+            plans.push(plan);
         }
         Ok(plans)
     }
@@ -336,6 +394,14 @@ impl Import<'_> {
 
         let member = self.imports.context.member;
         self.reader.generations(member, ids, source).await
+    }
+
+    /// Returns the start of the charter's retention period, if it sets one.
+    pub(super) fn retention_horizon(&self) -> Option<WallMs> {
+        let trust = self.imports.context.trust();
+        let retention = trust.charter().current().retention.as_ref()?;
+        let period_ms = u64::from(retention.seconds) * 1_000;
+        Some(WallMs(wall().0.saturating_sub(period_ms)))
     }
 
     fn moves_alerts(&self) -> bool {
@@ -575,7 +641,8 @@ impl Import<'_> {
         audiences: &ItemAudiences,
         generations: &BTreeMap<String, Generations>,
     ) -> bool {
-        let is_plain = matches!(item.content, ItemContent::Alert(_))
+        let horizon = self.retention_horizon();
+        let is_plain = matches!(&item.content, ItemContent::Alert(draft) if !has_lapsed(draft, horizon))
             && !is_warning(item)
             && !identity::is_loose(&item.external_id);
         if !is_plain || self.mode == Mode::Review {

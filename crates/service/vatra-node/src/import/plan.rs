@@ -60,7 +60,7 @@ pub(super) struct Plan {
     pub(super) refusal: Option<ServiceError>,
     /// A private record of a skipped or empty CAP message, which connects it to its successors. It needs no review.
     pub(super) link: Option<Box<AlertDraft>>,
-    /// The private notes that record a notification about an alarm. They are written last, and are not counted.
+    /// The private notes that record a notification about an alarm, or a message after an erased warning. They are written last, and are not counted.
     pub(super) holds: Vec<AlertDraft>,
     /// The requested readers that do not get the item, because they have left or it keeps an earlier audience.
     pub(super) unreached: Vec<MemberCode>,
@@ -125,6 +125,8 @@ pub(super) struct Planner<'a> {
     /// The clearance of the importer.
     pub(super) clearance: Tlp,
     pub(super) now: WallMs,
+    /// The start of the charter's retention period, if it sets one.
+    pub(super) horizon: Option<WallMs>,
     /// At least its own state, if it is an alarm of Alertmanager.
     pub(super) alarms: &'a BTreeMap<String, Alarm>,
     /// The alerts that hold one of its [`related_items`]. A readdressed copy has the external ID of its original.
@@ -166,6 +168,12 @@ impl Planner<'_> {
         match content {
             ItemContent::Alert(draft) if self.alarms.contains_key(id) => {
                 self.plan_alarm(id, *draft, &self.alarms[id])
+            }
+            ItemContent::Alert(draft)
+                if self.holders.is_empty() && has_lapsed(&draft, self.horizon) =>
+            {
+                let detail = "expired longer ago than the charter's retention period";
+                Err(ServiceError::new(ServiceErrorKind::Gone, detail))
             }
             ItemContent::Alert(draft) => match Lineage::of_draft(&draft) {
                 Some(lineage) => self.plan_message(&draft, &lineage),
@@ -342,6 +350,11 @@ fn amendment(alert: &AlertView) -> Box<AlertDraft> {
             alert.tlp,
         )
     })
+}
+
+/// Returns whether `draft` expired before the retention `horizon`. Its alert may then have been pruned without a tombstone.
+pub(super) fn has_lapsed(draft: &AlertDraft, horizon: Option<WallMs>) -> bool {
+    draft.source_status.is_none() && draft.expires.is_some() && draft.expires < horizon
 }
 
 /// Returns whether `alert` was cancelled only because its source no longer listed it.

@@ -72,12 +72,17 @@ impl Sources {
                 config: &config,
                 caller: &caller,
                 report,
+                start: Cursor::default(),
             };
             let started = Instant::now();
             let result = self
                 .poll_once(&mut interrupted, &mut cursor, &mut intake)
                 .await;
             self.log_poll(&intake, result.is_ok());
+            if result.is_ok() {
+                let has_waiting = self.inbox.has_waiting(name).await;
+                intake.report.custody.complete(has_waiting);
+            }
 
             intake.report.generation = generation;
             intake
@@ -123,6 +128,16 @@ impl Sources {
             None => self.new_source(intake.name(), intake.config).await?,
         };
 
+        let (name, config) = (intake.name(), intake.config);
+        self.take_custody(
+            name,
+            config,
+            source.is_rolling(),
+            &mut intake.report,
+            cursor,
+        )
+        .await;
+
         // A rebuilt inventory lacks the items that have no active alert, so only their documents are read again.
         let has_erasures = self.take_desk_erasures(intake.name()).await;
         if has_erasures.map_err(PollError::temporary)? {
@@ -131,6 +146,8 @@ impl Sources {
                 _ => cursor.inventory.clear(),
             }
         }
+
+        intake.start.clone_from(cursor);
 
         let saved = match intake.config.kind {
             // A collection reports its changes, and has no listing.

@@ -1,7 +1,7 @@
-//! The label that an item has at its source, while its alert has a stricter one or a released copy.
+//! The label that an item has at its source, while that is above TLP:GREEN or below the label of its alert.
 //!
-//! An import never lowers a label, so an operator releases such an alert as a copy. If the source later returns to the label
-//! of the original, only this classification tells that restriction from an update of an alert that was released on purpose.
+//! An import never lowers a label, so an operator releases an alert as a copy. If a later version has the label of the
+//! original, only this classification tells whether the source had lowered it in between, and has now restricted the item.
 
 use vatra_core::SOURCE_LABEL_PREFIX;
 use vatra_schema::draft::AlertDraft;
@@ -9,15 +9,12 @@ use vatra_schema::enums::Tlp;
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::view::AlertView;
 
-/// Records the label of `draft` in it, if that is lower than the `label` of its alert.
+/// Records the label of `draft` in it, if that is above TLP:GREEN or lower than the `label` of its alert.
 pub(super) fn record_in(draft: &mut AlertDraft, label: Tlp) {
-    if draft.tlp < label {
-        record_own(draft);
+    if draft.tlp <= Tlp::Green && draft.tlp >= label {
+        return;
     }
-}
 
-/// Records the label of `draft` in it.
-pub(super) fn record_own(draft: &mut AlertDraft) {
     remove_from(draft);
     if draft.classification.len() < ELEMENTS_MAX {
         draft

@@ -9,6 +9,8 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_site::Subscription;
 use vatra_sources::PollError;
 
+use super::handover::Custody;
+
 /// Maximum number of problems with single items.
 const PROBLEMS_MAX: usize = 10;
 /// Maximum number of types of objects that are counted separately.
@@ -49,6 +51,7 @@ pub(super) struct Report {
     pub(super) continues: Vec<String>,
     /// For a list with review, the alert that ages first. Polls refresh it only while it has the source's version.
     pub(super) oldest_release: Option<RecordId>,
+    pub(super) custody: Custody,
 }
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.
@@ -237,7 +240,13 @@ mod tests {
 
     #[test]
     fn report_fits_into_site_state() {
-        let mut report = Report::default();
+        let position = serde_json::json!({"added_after": "2026-01-01T00:00:00.000000Z"});
+        let custody =
+            serde_json::json!({"node": "n".repeat(64), "since": WallMs(0), "rewind": position});
+        let mut report = Report {
+            custody: serde_json::from_value(custody).unwrap(),
+            ..Report::default()
+        };
         let text = "\"\\\nї".repeat(1_000);
         for number in 0..100 {
             report.add_left_out(&BTreeMap::from([(format!("{number}{text}"), 1_000_000)]));

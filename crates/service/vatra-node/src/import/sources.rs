@@ -112,7 +112,7 @@ impl Sources {
             .collect()
     }
 
-    fn reports(&self) -> BTreeMap<String, Report> {
+    pub(super) fn reports(&self) -> BTreeMap<String, Report> {
         let mut reports = BTreeMap::new();
         self.context.site().read(|state| {
             for (key, source) in &state.subscriptions {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use vatra_api_types::ServiceError;
 use vatra_core::local::LocalError;
 use vatra_core::{ImportHistory, current_copies, earlier_versions, later_versions};
-use vatra_formats::identity::{RELISTED_SUFFIX, item_of};
+use vatra_formats::identity::{RELISTED_SUFFIX, is_list, item_of};
 use vatra_protocol::limits::EXTERNAL_ID_BYTES_MAX;
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_runtime::errors::service_error;
@@ -21,7 +21,7 @@ use vatra_schema::view::{AlertView, Summary, View};
 
 use super::plan::was_absent;
 use super::source_label;
-use crate::read::{KeptEdits, RecordReader, VisibleRecords};
+use crate::read::{KeptEdits, RecordReader, VisibleRecords, division_key};
 
 /// The records that an item has or has had, for any audience. They are found by their IDs, which needs no index.
 #[derive(Default)]
@@ -47,8 +47,6 @@ pub(super) struct Generation {
     audience: Option<Audience>,
     /// Whether it has left edits for a successor.
     has_kept_edits: bool,
-    /// Whether it is above TLP:GREEN, and an operator has released a copy under a lower label.
-    is_released: bool,
 }
 
 /// What the tombstones of a generation say.
@@ -80,11 +78,8 @@ impl Generations {
 
         // An alert of another federation can have the classification too.
         source_label::remove_from(draft);
-        match self.last_stored() {
-            Some(last) if last.is_released => source_label::record_own(draft),
-            Some(last) => source_label::record_in(draft, last.summary.tlp),
-            None => {}
-        }
+        let label = self.last_stored().map(|last| last.summary.tlp);
+        source_label::record_in(draft, label.unwrap_or(Tlp::Clear));
     }
 
     /// Keeps a polled version within the readers to which an earlier alert of the item was readdressed, unless a person has
@@ -99,6 +94,29 @@ impl Generations {
     pub(super) fn readdressed(&self) -> Option<RecordId> {
         let last = self.last_stored()?;
         (last.summary.status == AlertStatus::Superseded && !last.has_kept_edits).then_some(last.id)
+    }
+
+    /// Returns whether the item has never had an alert.
+    pub(super) fn is_new(&self) -> bool {
+        self.stored.is_empty() && !self.has_tombstones
+    }
+
+    /// Returns the ID of the last imported alert of which a version is stored.
+    pub(super) fn current_root(&self, member: MemberCode) -> Option<RecordId> {
+        let orphan = self.orphan_roots(member).last().map(|(root, _)| root);
+        self.last_stored().map(|last| last.id).or(orphan)
+    }
+
+    /// Returns each of the orphans with the ID of its original.
+    pub(super) fn orphan_roots(
+        &self,
+        member: MemberCode,
+    ) -> impl Iterator<Item = (RecordId, &Arc<AlertView>)> {
+        self.orphans.iter().map(move |(orphan, audience)| {
+            let external_id = orphan.external_id.as_deref().unwrap_or_default();
+            let root = alert_id(member, external_id, vec![member], audience.clone());
+            (root, orphan)
+        })
     }
 
     fn last_stored(&self) -> Option<&Generation> {
@@ -129,25 +147,24 @@ impl Generations {
             ..Generations::default()
         };
 
+        if is_list(item) {
+            found.kept_edits = records.edit_notes(member, division_key(item))?.edits;
+        }
+
         let mut external_id = item.to_owned();
         while external_id.len() <= EXTERNAL_ID_BYTES_MAX {
             let stored_before = found.stored.len();
             let mut tombstones = Vec::new();
             let mut kept_edits = KeptEdits::default();
+            let mut has_erased_orphan = false;
             for audience in audiences {
                 let id = alert_id(member, &external_id, vec![member], audience.clone());
                 if let Some(summary) = records.unchecked_summary(id) {
                     let mut has_kept_edits = false;
-                    let mut is_released = false;
                     if summary.status == AlertStatus::Superseded {
                         let notes = records.edit_notes(member, id)?;
                         has_kept_edits = notes.count > 0;
                         kept_edits.merge(notes.edits);
-
-                        if summary.tlp > Tlp::Green {
-                            let copies = later_versions(views, &snapshot, member, id)?;
-                            is_released = copies.iter().any(|copy| copy.tlp < summary.tlp);
-                        }
                     }
 
                     found.stored.push(Generation {
@@ -156,7 +173,6 @@ impl Generations {
                         external_id: external_id.clone(),
                         audience: audience.clone(),
                         has_kept_edits,
-                        is_released,
                     });
                     continue;
                 }
@@ -166,7 +182,12 @@ impl Generations {
                     continue;
                 }
                 tombstones.extend(own.into_iter().map(|(tombstone, _)| tombstone));
-                kept_edits.merge(records.edit_notes(member, id)?.edits);
+
+                // The notes precede the erasure, which can fail.
+                let edits = records.edit_notes(member, id)?.edits;
+                has_erased_orphan |= edits.succeeds_orphan
+                    && later_versions(views, &snapshot, member, id)?.is_empty();
+                kept_edits.merge(edits);
 
                 for copy in current_copies(views, &snapshot, member, id, None)? {
                     let Some(mut orphan) = records.as_item(copy, &external_id)? else {
@@ -187,7 +208,7 @@ impl Generations {
             let is_restricted = tombstones
                 .iter()
                 .all(|it| it.erased.is_some() && it.status == AlertStatus::Superseded);
-            found.gone = match (is_stored, is_restricted) {
+            found.gone = match (is_stored, is_restricted || has_erased_orphan) {
                 (true, _) => None,
                 (false, true) => Some(Gone::Restricted),
                 (false, false) => Some(Gone::Ended),
@@ -243,45 +264,20 @@ impl RecordReader {
         .await
     }
 
-    /// Returns the copies of `original` with their indicators, oldest first and whatever their labels. The read is not
-    /// audited.
-    pub(super) async fn unchecked_copies(
-        &self,
-        original: Arc<AlertView>,
-    ) -> Result<Vec<Arc<AlertView>>, ServiceError> {
-        self.read_unaudited(move |records| {
-            let (views, snapshot) = records.unchecked_store()?;
-            let mut copies = later_versions(views, &snapshot, original.owner, original.id)?;
-            for copy in &mut copies {
-                copy.inline_parts(views.part_views(&snapshot, copy)?);
-            }
-
-            Ok(copies.into_iter().map(Arc::new).collect())
-        })
-        .await
-    }
-
-    /// Returns the alert from which `id` was first readdressed, or that alert itself, whatever its label. Returns `None` if
-    /// that is gone, and fails unless the caller sees `id`. The read is not audited.
-    pub(super) async fn unchecked_original(
-        &self,
-        id: RecordId,
-    ) -> Result<Option<Arc<AlertView>>, ServiceError> {
+    /// Returns the ID of the alert from which `id` was first readdressed, or else `id`. Fails unless the caller sees `id`.
+    /// The read is not audited.
+    pub(super) async fn root_of(&self, id: RecordId) -> Result<RecordId, ServiceError> {
         let found = self.read_unaudited(move |records| {
             if records.row(id).is_none() {
                 return Ok(None);
             }
 
-            let (views, snapshot) = records.unchecked_store()?;
-            let first = earlier_versions(&snapshot, id)?.pop().unwrap_or(id);
-            Ok(Some(views.whole_view(&snapshot, first)?))
+            let (_, snapshot) = records.unchecked_store()?;
+            Ok(Some(earlier_versions(&snapshot, id)?.pop().unwrap_or(id)))
         });
 
-        match found.await? {
-            None => Err(service_error(LocalError::NotFound(id))),
-            Some(Some(View::Alert(original))) => Ok(Some(original.into())),
-            Some(_) => Ok(None),
-        }
+        let root = found.await?;
+        root.ok_or_else(|| service_error(LocalError::NotFound(id)))
     }
 
     /// Returns those of the imported `alerts` whose last copy was cancelled as absent. The read is not audited.

@@ -1,7 +1,7 @@
 //! What people have decided about a polled alert, in a form that its successors can take over (ADR 0105).
 //!
 //! An erasure deletes the edits with the alert, and its item may return months later. They are therefore kept in desk notes,
-//! whose IDs derive from that of the alert. The notes are active, so they are never pruned. They hold no text, because any
+//! whose IDs derive from a key, such as that alert's ID. The notes are active, so they are never pruned. They hold no text, because any
 //! text may quote what the source has restricted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use vatra_api_types::ServiceError;
 use vatra_core::ImportHistory;
 use vatra_formats::identity::fingerprint;
+use vatra_formats::import::handling::is_permission;
 use vatra_protocol::{Audience, Class, MemberCode, RecordId, Sha256, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::change::{Create, IdSeed, TLP, record_id};
@@ -43,6 +44,8 @@ pub(crate) struct KeptEdits {
     pub(crate) report: Option<Tlp>,
     /// The date of the version in which the source restricted the alert. Earlier versions still have what it restricts.
     pub(crate) restricted_at: Option<WallMs>,
+    /// Whether the erased alert was a copy that had outlived its original, whose tombstone allows no successor.
+    pub(crate) succeeds_orphan: bool,
 }
 
 /// A person's choice for a field that can be empty.
@@ -74,9 +77,53 @@ pub(crate) struct EditNotes {
 impl KeptEdits {
     /// Returns the decisions in `alert`, which must include the indicators of its parts.
     pub(crate) fn of(alert: &AlertView, history: &ImportHistory) -> KeptEdits {
+        KeptEdits::read(alert, |field| history.local_elements(field))
+    }
+
+    /// Like [`KeptEdits::of`], for a copy whose original is gone. Nothing shows who has written what it was created with, so
+    /// only what restricts its use counts as a decision.
+    pub(crate) fn of_orphan(alert: &AlertView, history: &ImportHistory) -> KeptEdits {
+        let mut kept = KeptEdits::read(alert, |field| history.edited_elements(field).collect());
+
+        for indicator in &alert.indicators {
+            if indicator.to_ids == Some(false) {
+                kept.decide(fingerprint(&indicator.iid), Verdict::Unblocked);
+            }
+        }
+
+        let rules = alert.handling.iter().copied();
+        kept.handling
+            .extend(rules.filter(|rule| !is_permission(*rule)));
+        kept
+    }
+
+    /// Returns the same `verdict` about each of the indicators `iids`.
+    pub(crate) fn about<'a>(iids: impl Iterator<Item = &'a str>, verdict: Verdict) -> KeptEdits {
+        KeptEdits {
+            indicators: iids.map(|iid| (fingerprint(iid), verdict)).collect(),
+            ..KeptEdits::default()
+        }
+    }
+
+    /// Returns only the decisions that also apply to another alert with some of the same values.
+    pub(crate) fn into_fields(self) -> KeptEdits {
+        KeptEdits {
+            indicators: BTreeMap::new(),
+            report: None,
+            restricted_at: None,
+            succeeds_orphan: false,
+            ..self
+        }
+    }
+
+    /// `edited_in` returns the keys of the elements of a set that people have written. That of another field is empty.
+    fn read<'h>(
+        alert: &AlertView,
+        edited_in: impl Fn(&'static str) -> BTreeSet<&'h str>,
+    ) -> KeptEdits {
         let mut kept = KeptEdits::default();
 
-        let edited = history.local_elements("indicators");
+        let edited = edited_in("indicators");
         for iid in &edited {
             kept.indicators.insert(fingerprint(iid), Verdict::Removed);
         }
@@ -116,11 +163,11 @@ impl KeptEdits {
             }
         }
 
-        let rules = alert.handling.iter().copied();
+        let (rules, edited) = (alert.handling.iter().copied(), edited_in("handling"));
         kept.handling
-            .extend(rules.filter(|rule| history.is_local("handling", rule.as_str())));
+            .extend(rules.filter(|rule| edited.contains(rule.as_str())));
 
-        let is_local = |field| history.is_local(field, "");
+        let is_local = |field| !edited_in(field).is_empty();
         kept.severity = is_local("severity").then_some(alert.severity);
         kept.expires = is_local("expires").then_some(Chosen {
             value: alert.expires,
@@ -160,6 +207,7 @@ impl KeptEdits {
         self.label = later.label.max(self.label);
         self.report = later.report.or(self.report);
         self.restricted_at = later.restricted_at.max(self.restricted_at);
+        self.succeeds_orphan |= later.succeeds_orphan;
     }
 
     /// Applies the decisions to a version of the item, so that no alert ever blocks what people have unblocked.
@@ -297,6 +345,23 @@ impl VisibleRecords<'_> {
             }
         }
     }
+}
+
+/// Returns the key of the notes about values of a source that the history of `alert`, or of its copy, does not show as such.
+///
+/// They are [removed](Verdict::Removed) before a readdressing, or [listed](Verdict::Listed) but written only by people.
+pub(crate) fn origins_key(alert: RecordId) -> RecordId {
+    derived_key(&format!("origins {alert}"))
+}
+
+/// Returns the key of the notes that the shard `item` of a list has received when the list was divided.
+pub(crate) fn division_key(item: &str) -> RecordId {
+    derived_key(&format!("division {item}"))
+}
+
+fn derived_key(subject: &str) -> RecordId {
+    let hash = Sha256::digest(format!("vatra key of kept edits v1 {subject}"));
+    RecordId(std::array::from_fn(|index| hash[index]))
 }
 
 /// Returns the ID of the desk note of `member` that has `nonce`.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::ServiceError;
+use vatra_core::later_versions;
 use vatra_formats::import::exceeds_indicator_limit;
 use vatra_protocol::limits::{SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
@@ -23,11 +24,15 @@ const AGEING_MS: u64 = 30 * 86_400_000;
 /// Minimum number of parts of an alert that has reached the limit of indicators.
 const FULL_ALERT_PARTS_MIN: usize = (INDICATORS_TOTAL_MAX - INDICATORS_FIRST) / INDICATORS_MAX;
 
-/// One of the active alerts among which a polled list is divided.
-#[derive(Clone, Copy, Debug)]
+/// For each item of a list, the audiences that its alert can have, in the order in which it is looked for.
+pub(crate) type ShardAudiences = BTreeMap<String, Vec<Option<Audience>>>;
+
+/// One of the active alerts among which a polled list is divided, or its readdressed copy.
+#[derive(Clone, Debug)]
 pub(crate) struct ListShard {
     pub(crate) alert: RecordId,
     pub(crate) tlp: Tlp,
+    pub(crate) audience: Option<Audience>,
     pub(crate) values: usize,
     core_history: usize,
     parts_history: usize,
@@ -47,19 +52,22 @@ impl ListShard {
 }
 
 impl RecordReader {
-    /// Returns the active alert, for the first of `audiences`, of each of `items` that has one.
+    /// Returns the active alert of each of `items` that has one.
     pub(crate) async fn list_shards(
         &self,
-        items: Vec<String>,
-        audiences: Vec<Option<Audience>>,
+        items: ShardAudiences,
     ) -> Result<BTreeMap<String, ListShard>, ServiceError> {
         let member = self.catalog.context.member;
         self.read_unaudited(move |records| {
             let mut shards = BTreeMap::new();
-            for item in &items {
+            for (item, audiences) in &items {
                 let mut candidates = audiences.iter().map(Option::as_ref);
-                if let Some(alert) =
-                    candidates.find_map(|it| records.active_alert(member, item, it))
+                let mut alert = candidates.find_map(|it| records.active_alert(member, item, it));
+                if alert.is_none() {
+                    alert = records.active_copy(member, item)?;
+                }
+
+                if let Some(alert) = alert
                     && let Some(shard) = records.list_shard(alert)?
                 {
                     shards.insert(item.clone(), shard);
@@ -136,6 +144,22 @@ impl VisibleRecords<'_> {
         })
     }
 
+    /// Returns an active copy of a stored alert of `item`. It follows the list, whatever the audience of its source.
+    fn active_copy(&self, member: MemberCode, item: &str) -> anyhow::Result<Option<RecordId>> {
+        let snapshot = self.snapshot()?;
+        let sealed = self.views.origins.keys.own_audiences().into_iter();
+        for audience in sealed.map(Some).chain([None]) {
+            for id in self.alerts_of(member, item, audience.as_ref()) {
+                let copies = later_versions(self.views, &snapshot, member, id)?;
+                if let Some(copy) = copies.iter().find(|it| !it.status.is_terminal()) {
+                    return Ok(Some(copy.id));
+                }
+            }
+        }
+
+        Ok(None)
+    }
+
     fn list_shard(&self, id: RecordId) -> anyhow::Result<Option<ListShard>> {
         let snapshot = self.snapshot()?;
         let Some(View::Alert(alert)) = self.views.view(&snapshot, id)? else {
@@ -160,6 +184,7 @@ impl VisibleRecords<'_> {
         Ok(Some(ListShard {
             alert: id,
             tlp: alert.tlp,
+            audience: alert.audience.clone(),
             values: alert.indicators_total as usize,
             core_history: history_of(id)?,
             parts_history,
@@ -178,6 +203,7 @@ mod tests {
             let shard = ListShard {
                 alert: RecordId([0; 16]),
                 tlp: Tlp::Clear,
+                audience: None,
                 values: 1_400,
                 core_history,
                 parts_history,

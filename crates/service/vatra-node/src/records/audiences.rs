@@ -144,6 +144,10 @@ impl Records {
         audit.end(result.as_ref());
 
         let mut written = result?;
+        if let Err(error) = self.keep_removals(caller, record).await {
+            tracing::warn!(%record, %error, "failed to record the indicators that were removed from a readdressed alert");
+        }
+
         let mut left_out = std::mem::take(&mut written.kept);
         if !self.copy_attachments(caller, record, written.id).await {
             left_out.push("attachments".to_owned());

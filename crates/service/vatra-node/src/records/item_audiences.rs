@@ -4,15 +4,17 @@
 //! when members join or leave, so that its next version finds the same record.
 
 use vatra_api_types::ServiceError;
+use vatra_core::later_versions;
 use vatra_protocol::charter::{Charter, CharterEpoch};
 use vatra_protocol::{Audience, FieldError, MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::RecordKind;
 use vatra_schema::change::{Create, IdSeed, record_id};
 use vatra_schema::draft::{AlertDraft, audience};
-use vatra_schema::enums::AlertKind;
+use vatra_schema::enums::{AlertKind, AlertStatus};
 
 use super::Records;
+use crate::read::VisibleRecords;
 
 /// The narrower audiences that an existing item keeps, although a request has further readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub(crate) struct ItemAudiences {
     pub(crate) requested: Option<Audience>,
     /// The audiences that an existing item keeps, widest first. None of them lets a further member read it.
     pub(crate) earlier: Vec<Audience>,
+    /// The audiences for which the request's names have stood before a member left a group. They get no further content.
+    pub(crate) wider: Vec<Audience>,
 }
 
 /// Everything besides the audience from which the ID of an item's record is derived.
@@ -130,6 +134,7 @@ impl Records {
         self.check_addressable(caller, Audience::try_from(readers.clone()).ok().as_ref())?;
 
         let mut earlier = Vec::new();
+        let mut wider = Vec::new();
         for used in self.context.origins().keys.own_audiences() {
             if used == requested || used.exercise().is_some() {
                 continue;
@@ -138,6 +143,9 @@ impl Records {
             // A member that has only left a group would still get keys.
             let its_readers = remaining(&used, charter.current());
             if !its_readers.iter().all(|it| requested.contains(*it)) {
+                if has_meant(names, &used, owner, charter) {
+                    wider.push(used);
+                }
                 continue;
             }
 
@@ -155,6 +163,7 @@ impl Records {
         Ok(ItemAudiences {
             requested: Some(requested),
             earlier,
+            wider,
         })
     }
 
@@ -179,6 +188,76 @@ impl Records {
             }
         }
         Ok(audiences.requested.clone())
+    }
+
+    /// Returns the one of the [wider](ItemAudiences::wider) audiences in which the item `key` has ended, and its status.
+    ///
+    /// Returns `None` if the item has a record for the `selected` audience.
+    pub(crate) async fn ended_among_more(
+        &self,
+        audiences: &ItemAudiences,
+        key: &ItemKey,
+        selected: Option<&Audience>,
+    ) -> Result<Option<(Audience, AlertStatus)>, ServiceError> {
+        if audiences.wider.is_empty()
+            || key.kind != RecordKind::Alert
+            || self
+                .catalog
+                .unchecked_summary(key.record(selected))
+                .is_some()
+        {
+            return Ok(None);
+        }
+
+        let (wider, key) = (audiences.wider.clone(), key.clone());
+        let reader = self.catalog.fully_cleared_reader();
+        let search = move |records: &VisibleRecords<'_>| {
+            let (views, snapshot) = records.unchecked_store()?;
+            for audience in &wider {
+                let id = key.record(Some(audience));
+                let tombstones = views.tombstones(&snapshot, id, key.owner)?;
+                let stored = records.unchecked_summary(id).map(|it| it.status);
+                let status = stored.or(tombstones.first().map(|(it, _)| it.status));
+                let Some(status) = status.filter(|status| status.is_terminal()) else {
+                    continue;
+                };
+
+                let copies = later_versions(views, &snapshot, key.owner, id)?;
+                if copies.iter().all(|copy| copy.status.is_terminal()) {
+                    return Ok(Some((audience.clone(), status)));
+                }
+            }
+
+            Ok(None)
+        };
+        reader.read_unaudited(search).await
+    }
+
+    /// Addresses `draft` to the record in which its item has ended before a member left its group, if there is one.
+    ///
+    /// That record takes no content. It must still learn that its source has ended the item, which can then fire again.
+    pub(super) async fn address_ended_item(
+        &self,
+        caller: &Caller,
+        draft: &mut AlertDraft,
+        key: &ItemKey,
+    ) -> Result<(), ServiceError> {
+        let names = draft.audience.as_deref();
+        if !names.into_iter().flatten().any(|it| it.starts_with('@')) {
+            return Ok(());
+        }
+
+        let audiences = self.item_audiences(caller, names, Keep::SameNames)?;
+        if audiences.wider.is_empty() {
+            return Ok(());
+        }
+
+        let selected = self.audience_of_item(&audiences, key, |_| false).await?;
+        let ended = self.ended_among_more(&audiences, key, selected.as_ref());
+        if let Some((audience, _)) = ended.await? {
+            draft.audience = Some(audience.codes());
+        }
+        Ok(())
     }
 
     /// Like [`Records::resolve_audience`], for a draft that may describe the item `key`. Also returns the requested readers

@@ -278,6 +278,13 @@ impl Records {
 
         let member = self.context.member;
         let key = ItemKey::of_alert(member, &alert.draft);
+        if let Some(key) = &key
+            && alert.on_existing != OnExisting::Republish
+        {
+            self.address_ended_item(caller, &mut alert.draft, key)
+                .await?;
+        }
+
         let (audience, left_out) = self
             .resolve_item_audience(caller, &mut alert.draft.audience, key)
             .await?;

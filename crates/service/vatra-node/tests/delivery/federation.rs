@@ -17,7 +17,7 @@ use vatra_config::NodeConfig;
 use vatra_config::layout::{FENCE_FILE, SITE_STATE_FILE};
 use vatra_core::rebuild::{Sources, StoreOwner, rebuild};
 use vatra_formats::Formats;
-use vatra_founding::{LabPlan, Topology};
+use vatra_founding::{CharterDraft, LabPlan, MemberKeys, Topology, current_charter};
 use vatra_node::records::{NewAlert, OnExisting};
 use vatra_node::{Node, NodeHandle};
 use vatra_protocol::RecordId;
@@ -43,7 +43,7 @@ pub(crate) struct Federation {
     pub(crate) site: watch::Sender<BTreeMap<usize, NodeHandle>>,
     /// The setting `mesh.metered` of the nodes that start from now on.
     pub(crate) is_metered: bool,
-    _home: TempDir,
+    home: TempDir,
 }
 
 struct Machine {
@@ -111,7 +111,7 @@ impl Federation {
             cuts: BTreeSet::new(),
             site: watch::Sender::default(),
             is_metered: false,
-            _home: home,
+            home,
         };
         federation.heal().await;
         advance(5).await;
@@ -280,6 +280,25 @@ impl Federation {
         let running = (0..self.site_size()).filter(|it| self.machines[*it].running.is_some());
         let site = running.map(|index| (index, self.node(index)));
         self.site.send_replace(site.collect());
+    }
+
+    /// Activates an epoch of the charter that all members have signed.
+    pub(crate) async fn amend_charter(&self, change: impl FnOnce(&mut CharterDraft)) {
+        let mut draft = CharterDraft::after(current_charter(&self.machines[0].dir).unwrap());
+        change(&mut draft);
+
+        for code in draft.voter_codes() {
+            let keys = self
+                .home
+                .path()
+                .join("lab/members")
+                .join(code.as_str().to_lowercase());
+            draft.sign(&MemberKeys::load(&keys).unwrap()).unwrap();
+        }
+
+        let (node, charter) = (self.node(0), draft.finish().unwrap().encode());
+        node.admin().update_charter(charter.into()).await.unwrap();
+        advance(2).await;
     }
 
     pub(crate) async fn subscribe(&self, name: &str, request: Value) {

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use vatra_protocol::RecordId;
+use vatra_node::NodeHandle;
+use vatra_protocol::{RecordId, WallMs};
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use crate::federation::{admin, edit, view};
@@ -19,6 +21,7 @@ use crate::polled::{
 };
 use crate::receivers::read_until;
 use crate::sources::alone_in_paused_time;
+use crate::versions::message;
 use crate::{advance, seeds};
 
 const GREEN: &str = "tlp:green";
@@ -244,6 +247,160 @@ fn erasure_by_the_desk_brings_back_what_is_still_allowed() {
 }
 
 #[test]
+fn warning_that_the_desk_has_erased_returns_only_with_a_later_message() {
+    for (audience, erases_original) in [
+        (AUDIENCES[0], false),
+        (AUDIENCES[3], false),
+        (AUDIENCES[0], true),
+    ] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 600_000);
+            let update = |number, text| message(start, number, "Update", text);
+            let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+            site.configure(audience, json!({"format": "cap", "tlp": "green"}))
+                .await;
+            site.poll(update(1, "Stay.")).await;
+
+            let original = id_of(&site.current().await);
+            site.readdress(original, json!({"audience": ["PL"]})).await;
+            if erases_original {
+                erase_only(&site, original).await;
+            }
+
+            site.poll(update(2, "Secret.").replace("Public", "Restricted"))
+                .await;
+            assert_eq!(urgencies(&site).await, [true]);
+            erase_as_asked(&site).await;
+
+            // Some senders reference only the previous message.
+            let after = |number: u64, text| {
+                update(number, text).replace("org,0,", &format!("org,{},", number - 1))
+            };
+            let mut earlier = vec![message(start, 0, "Alert", "Leave."), update(1, "Stay.")];
+            earlier.extend((!erases_original).then(|| after(2, "Stay here.")));
+            for message in earlier {
+                site.poll(message).await;
+                assert_eq!(alerts(&site.node()).await, [(); 0].map(|()| Value::Null));
+            }
+
+            for (message, text) in [
+                (update(3, "Return."), "Return."),
+                (after(4, "Wait."), "Wait."),
+            ] {
+                site.poll(message).await;
+                assert_eq!(alerts(&site.node()).await.len(), 1);
+
+                let successor = site.current().await;
+                assert_eq!(successor["instruction"], text);
+                assert_eq!(successor["audience"], json!(["PL", "UA"]));
+            }
+        });
+    }
+}
+
+/// Erases an original that has gone to too many readers, and keeps its copy.
+async fn erase_only(site: &Site, original: RecordId) {
+    let (node, reason) = (site.node(), "Too many readers".to_owned());
+    let erased = node.records().erase(&admin(), original, reason).await;
+    erased.unwrap();
+}
+
+#[test]
+fn copy_without_its_original_gets_a_successor_after_the_erasure_by_the_desk() {
+    let purple = ["victim tlp:purple", "clinic", "a"];
+    for (audience, label, values) in [
+        (AUDIENCES[0], RED, ["victim", "clinic", "a"]),
+        (AUDIENCES[3], GREEN, purple),
+    ] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim", "clinic", "a"])).await;
+            site.configure(audience, json!({})).await;
+            let original = site.current().await;
+            site.remove(&original, "clinic").await;
+            let copy = site
+                .readdress(id_of(&original), json!({"audience": ["PL"]}))
+                .await;
+            erase_only(&site, id_of(&original)).await;
+
+            site.poll(single(1, label, &values)).await;
+            erase_as_asked(&site).await;
+            assert!(view(&site.node(), copy).await.is_none());
+
+            site.poll(single(2, GREEN, &["clinic", "a", "b"])).await;
+            let successor = site.current().await;
+            assert_eq!(values_of(&successor), ["a", "b"].map(String::from).into());
+            assert_eq!(successor["audience"], json!(["PL", "UA"]));
+        });
+    }
+}
+
+#[test]
+fn indicators_that_people_have_added_outlive_the_erasure_unless_they_are_the_sources() {
+    // The poll erases for the first tag, and the desk for the second.
+    for (audience, tag) in [(AUDIENCES[0], RED), (AUDIENCES[1], "tlp:purple")] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, GREEN, &["victim", "a"])).await;
+            site.configure(audience, json!({})).await;
+            let original = site.current().await;
+
+            let added = json!({"handling": ["pap:green"], "indicators": {"add": [
+                {"value": "ours.example", "comment": "Seen at victim.example"},
+                {"value": "wrong.example"},
+                {"value": "later.example"},
+                {"value": "https://www.victim.example/login"},
+                {"iid": "again", "value": "victim.example"},
+            ]}});
+            assert!(edit(&site.node(), id_of(&original), added).await);
+            let wrong = iid_of(&site.current().await, "wrong");
+            report_false_positive(&site.node(), id_of(&original), wrong).await;
+
+            let restricted = ["victim", "later"].map(|name| format!("{name} {tag}"));
+            site.poll(single(1, GREEN, &[&restricted[0], &restricted[1], "a"]))
+                .await;
+            erase_as_asked(&site).await;
+
+            let mut active = site.active().await;
+            active.retain(|alert| alert["title"] != "Event 0");
+            let [own] = &active[..] else {
+                panic!("{active:?}");
+            };
+            assert_eq!(values_of(own), ["ours", "wrong"].map(String::from).into());
+            assert_eq!(own["audience"], original["audience"]);
+            assert_eq!(own["handling"], json!(["pap:green"]));
+            assert!(!own.to_string().contains("victim"), "{own}");
+            for indicator in own["indicators"].as_array().unwrap() {
+                assert_eq!(
+                    indicator["to_ids"] == false,
+                    indicator["value"] == "wrong.example"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn released_copy_raises_no_notice_while_its_source_keeps_its_label() {
+    for erases_original in [false, true] {
+        alone_in_paused_time(async {
+            let site = Site::start(1, single(0, AMBER, &["a"])).await;
+            site.configure(AUDIENCES[1], json!({})).await;
+            site.poll(single(1, AMBER, &["a", "b"])).await;
+
+            let original = id_of(&site.current().await);
+            let request = json!({"audience": ["@federation"], "tlp": "green"});
+            site.readdress(original, request).await;
+            if erases_original {
+                erase_only(&site, original).await;
+            }
+
+            site.poll(single(2, AMBER, &["a"])).await;
+            assert!(!urgencies(&site).await.contains(&true));
+            assert_eq!(site.current().await["tlp"], "green");
+        });
+    }
+}
+
+#[test]
 fn amber_strict_erases_like_any_other_stated_level() {
     for (label, value, remaining) in [
         ("tlp:amber+strict", "victim", 0),
@@ -421,7 +578,7 @@ fn desk_is_asked_about_a_released_copy_without_a_record_of_the_source_label() {
 }
 
 /// Serves a TAXII collection, whose objects were added on the days of their modification. Returns its URL.
-async fn serve_collection(objects: watch::Receiver<Vec<Value>>) -> String {
+pub(crate) async fn serve_collection(objects: watch::Receiver<Vec<Value>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!(
         "http://{}/root/collections/c/",
@@ -610,7 +767,8 @@ struct Event {
 
 /// A random history of a source's labels and audiences, with partitions, failover and erasures by the desk.
 ///
-/// At its start, a person removes [`History::REMOVED`], and readdresses [`History::NARROWED`] to this member alone.
+/// At its start, a person removes [`History::REMOVED`], adds [`History::ADDED`] to the same event, and readdresses
+/// [`History::NARROWED`] to this member alone. In half of the histories, the person then erases the original of that copy.
 struct History {
     site: Site,
     events: Vec<Event>,
@@ -620,14 +778,17 @@ struct History {
     /// The alert that was readdressed.
     original: Option<RecordId>,
     stopped: Option<usize>,
+    /// Whether a change of the audience has added a reader.
+    has_added_readers: bool,
 }
 
 impl History {
     const SITE_SIZE: usize = 3;
     const REMOVED: &str = "e0v0";
+    const ADDED: &str = "ours";
     const NARROWED: usize = 1;
 
-    async fn start(random: &mut StdRng) -> History {
+    async fn start(random: &mut StdRng, erases_original: bool) -> History {
         let new_event = |number| Event {
             label: Tlp::Green,
             values: (0..3)
@@ -643,6 +804,7 @@ impl History {
             seen: BTreeMap::new(),
             original: None,
             stopped: None,
+            has_added_readers: false,
         };
 
         history.serve();
@@ -653,10 +815,16 @@ impl History {
         for alert in site.active().await {
             if values_of(&alert).contains(History::REMOVED) {
                 site.remove(&alert, History::REMOVED).await;
+                let value = format!("{}.example", History::ADDED);
+                let addition = json!({"indicators": {"add": [{"value": value}]}});
+                assert!(edit(&site.node(), id_of(&alert), addition).await);
             } else if number_of(&alert) == History::NARROWED {
                 site.readdress(id_of(&alert), json!({"audience": ["UA"]}))
                     .await;
                 history.original = Some(id_of(&alert));
+                if erases_original {
+                    erase_only(site, id_of(&alert)).await;
+                }
             }
         }
         history.wait(4).await;
@@ -684,7 +852,13 @@ impl History {
 
     async fn replace_source(&mut self, random: &mut StdRng) {
         self.heal().await;
+        let earlier = self.audience;
         self.audience = *AUDIENCES.choose(random).unwrap();
+        self.has_added_readers |= earlier.is_some_and(|earlier| {
+            self.audience
+                .is_none_or(|codes| codes.iter().any(|it| !earlier.contains(it)))
+        });
+
         let settings = json!({"interval_seconds": 5});
         self.site.configure(self.audience, settings).await;
     }
@@ -738,10 +912,10 @@ impl History {
         for _ in 0..seconds.div_ceil(4) {
             advance(4).await;
             for node in self.site.federation.running_nodes() {
-                for alert in alerts(&node).await {
+                for alert in imported(&node).await {
                     let unseen = (number_of(&alert), BTreeSet::new());
                     let (_, values) = self.seen.entry(id_of(&alert)).or_insert(unseen);
-                    values.extend(values_of(&alert));
+                    values.extend(listed_in(&alert));
                 }
             }
         }
@@ -762,7 +936,7 @@ impl History {
         let mut nodes = self.site.federation.running_nodes();
         nodes.push(self.site.federation.author());
         for node in nodes {
-            for alert in alerts(&node).await {
+            for alert in imported(&node).await {
                 let id = id_of(&alert);
                 let event = &self.events[number_of(&alert)];
                 let mut values = self.seen[&id].1.iter();
@@ -783,12 +957,27 @@ impl History {
         }
 
         for (id, (number, _)) in &self.seen {
-            if !self.events[*number].was_restricted && view(&own, *id).await.is_none() {
+            let is_kept = !self.events[*number].was_restricted && Some(*id) != self.original;
+            if is_kept && view(&own, *id).await.is_none() {
                 violations.push(format!("{id} of event {number} was erased"));
             }
         }
 
-        let active = self.site.active().await;
+        let (active, additions): (Vec<_>, Vec<_>) =
+            self.site.active().await.into_iter().partition(is_imported);
+        let added = BTreeSet::from([History::ADDED.to_owned()]);
+        if additions.iter().any(|it| values_of(it) != added) {
+            violations.push(format!(
+                "the source's values are published as ours: {additions:?}"
+            ));
+        }
+
+        // People's text is not shown to added readers.
+        let is_added = |alert: &Value| values_of(alert).is_superset(&added);
+        if !self.has_added_readers && !active.iter().chain(&additions).any(is_added) {
+            violations.push("the added value is lost".to_owned());
+        }
+
         for (number, event) in self.events.iter().enumerate() {
             let its_alerts = Vec::from_iter(active.iter().filter(|it| number_of(it) == number));
             let allowed = event
@@ -800,8 +989,14 @@ impl History {
             // A label is never lowered, so such an alert cannot follow an unsealed source.
             let is_stuck =
                 self.audience.is_none() && its_alerts.iter().any(|it| label_of(it) > Tlp::Green);
-            let is_current = matches!(its_alerts[..], [only] if values_of(only) == allowed);
-            if self.accepts(event) && !is_stuck && !is_current {
+            let is_current = matches!(its_alerts[..], [only] if listed_in(only) == allowed);
+
+            // A copy whose original is gone gets no new content until it has a successor.
+            let is_orphan = number == History::NARROWED
+                && !its_alerts.is_empty()
+                && its_alerts.iter().all(|it| it["external_id"].is_null())
+                && view(&own, self.original.unwrap()).await.is_none();
+            if self.accepts(event) && !is_stuck && !is_orphan && !is_current {
                 violations.push(format!(
                     "event {number} has {allowed:?}, but not {}",
                     json!(its_alerts)
@@ -811,6 +1006,22 @@ impl History {
 
         violations
     }
+}
+
+/// Returns whether `alert` stands for an event, and not for the values that people had added to an erased one.
+fn is_imported(alert: &Value) -> bool {
+    alert["title"].as_str().unwrap().starts_with("Event ")
+}
+
+async fn imported(node: &NodeHandle) -> Vec<Value> {
+    alerts(node).await.into_iter().filter(is_imported).collect()
+}
+
+/// Returns the values of `alert` that come from its source.
+fn listed_in(alert: &Value) -> BTreeSet<String> {
+    let mut values = values_of(alert);
+    values.remove(History::ADDED);
+    values
 }
 
 fn number_of(alert: &Value) -> usize {
@@ -828,7 +1039,7 @@ fn no_history_of_labels_and_audiences_leaks_or_erases_too_much() {
     for seed in seeds(0..3) {
         alone_in_paused_time(async {
             let random = &mut StdRng::seed_from_u64(seed);
-            let mut history = History::start(random).await;
+            let mut history = History::start(random, seed % 2 == 1).await;
             for _ in 0..20 {
                 history.step(random).await;
             }

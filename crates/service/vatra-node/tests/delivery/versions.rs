@@ -16,7 +16,7 @@ use crate::sources::alone_in_paused_time;
 const GREEN: &str = "tlp:green";
 
 /// Returns a CAP message. The one with the number 0 is the warning that the others reference.
-fn message(start: WallMs, number: u64, kind: &str, instruction: &str) -> String {
+pub(crate) fn message(start: WallMs, number: u64, kind: &str, instruction: &str) -> String {
     let time = |minutes: u64| {
         let text = start.plus(minutes * 60_000).to_string();
         format!("{}:00+00:00", &text[..16])
@@ -38,7 +38,7 @@ fn message(start: WallMs, number: u64, kind: &str, instruction: &str) -> String 
     )
 }
 
-async fn put(site: &Site, fields: Value) -> WriteResult {
+pub(crate) async fn put(site: &Site, fields: Value) -> WriteResult {
     let mut draft = json!({
         "kind": "outage", "title": "Outage", "severity": "minor", "sectors": ["energy"], "tlp": "green",
         "external_id": "ticket", "audience": ["LT"],
@@ -355,4 +355,54 @@ fn event_that_returns_to_its_source_keeps_its_edits_and_its_readers() {
             }
         });
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn new_shard_of_a_readdressed_list_has_the_readers_and_the_rules_of_the_copy() {
+    let list = |count| String::from_iter((0..count).map(|it: u32| format!("host{it}.example\n")));
+
+    alone_in_paused_time(async {
+        let site = Site::start(1, list(20)).await;
+        site.configure(None, list_settings()).await;
+        let request = json!({"audience": ["PL"], "tlp": "amber"});
+        let copy = site.readdress(id_of(&site.current().await), request).await;
+
+        let mut indicators = site.current().await["indicators"].take();
+        for indicator in indicators.as_array_mut().unwrap() {
+            indicator["to_ids"] = json!(false);
+        }
+        let patch = json!({"handling": ["pap:amber"], "indicators": {"add": indicators}});
+        assert!(edit(&site.node(), copy, patch).await);
+
+        for count in [16_001, 16_010] {
+            site.poll(list(count)).await;
+            let shards = site.active().await;
+            assert_eq!(shards.len(), 2);
+
+            let mut total = 0;
+            for shard in shards {
+                assert_eq!(shard["audience"], json!(["PL", "UA"]));
+                assert_eq!(shard["tlp"], "amber");
+                assert_eq!(shard["handling"], json!(["pap:amber"]));
+                total += shard["indicators_total"].as_u64().unwrap();
+            }
+            assert_eq!(total, u64::from(count));
+        }
+    });
+}
+
+#[test]
+fn truncation_of_a_readdressed_list_waits_for_review() {
+    let list = |count| String::from_iter((0..count).map(|it: u32| format!("host{it}.example\n")));
+
+    alone_in_paused_time(async {
+        let site = Site::start(1, list(40)).await;
+        site.configure(None, list_settings()).await;
+        let original = id_of(&site.current().await);
+        site.readdress(original, json!({"audience": ["PL"]})).await;
+
+        site.poll(list(5)).await;
+        assert_eq!(values_of(&site.current().await).len(), 40);
+    });
 }

@@ -51,16 +51,21 @@ impl Source {
         self.rest_search(search).await
     }
 
+    /// Returns whether the filters of the search can describe a moving period.
+    pub(super) fn searches_period(&self) -> bool {
+        let filters = self.misp_filters();
+        MISP_PERIOD_FILTERS
+            .iter()
+            .any(|name| filters.get(name).is_some())
+    }
+
     /// Adds the first page of a search to `listing`, and leaves the others to be read.
     pub(super) async fn begin_search(
         &mut self,
         inventory: &Inventory,
         listing: &mut Listing,
     ) -> Result<(), PollError> {
-        let filters = self.misp_filters();
-        listing.is_rolling |= MISP_PERIOD_FILTERS
-            .iter()
-            .any(|name| filters.get(name).is_some());
+        listing.is_rolling |= self.searches_period();
 
         let mut search = Search::default();
         if self

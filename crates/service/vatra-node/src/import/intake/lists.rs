@@ -1,20 +1,22 @@
 //! The safeguards of a polled list, whose shards arrive together (ADR 0123).
 
+mod division;
 mod edits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ImportItem, ImportReport, ItemContent, NoticeKind};
 use vatra_formats::identity::{fingerprint, is_list};
-use vatra_protocol::{Audience, RecordId};
+use vatra_protocol::RecordId;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 use vatra_sources::PollError;
 
 use self::edits::{Ancestry, Inheritance};
 use super::{Intake, store_error};
 use crate::import::pipeline::Import;
-use crate::read::{ImportScope, ListShard};
+use crate::read::{ImportScope, ListShard, ShardAudiences};
 use crate::records::ItemAudiences;
 use crate::sink_trust::source_name;
 
@@ -28,7 +30,9 @@ const CONTINUED_SOURCES_MAX: usize = 4;
 pub(super) struct InheritedEdits {
     by_item: BTreeMap<String, Inheritance>,
     /// The audiences that those alerts can have.
-    audiences: Vec<Option<Audience>>,
+    audiences: ShardAudiences,
+    /// The strictest label that a shard has inherited.
+    pub(super) label: Option<Tlp>,
 }
 
 impl Intake<'_> {
@@ -50,24 +54,30 @@ impl Intake<'_> {
             return Ok(InheritedEdits::default());
         }
 
-        let audiences = self
-            .sources
-            .records
-            .item_audiences(self.caller, self.config.audience.as_deref(), import.keep)
-            .map_err(PollError::temporary)?;
-        let candidates = audiences.candidates().map(Option::<&_>::cloned).collect();
-
-        let reader = self.sources.catalog.fully_cleared_reader();
-        let shards = reader
-            .list_shards(drafts.keys().cloned().collect(), candidates)
+        let label = self
+            .address_shards(&mut drafts)
             .await
             .map_err(store_error)?;
+
+        let mut audiences = BTreeMap::new();
+        let mut candidates = ShardAudiences::new();
+        for (item, draft) in &drafts {
+            let records = &self.sources.records;
+            let found = records
+                .item_audiences(self.caller, draft.audience.as_deref(), import.keep)
+                .map_err(PollError::temporary)?;
+            let all = found.candidates().map(Option::<&_>::cloned).collect();
+            candidates.insert(item.clone(), all);
+            audiences.insert(item.clone(), found);
+        }
+
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let shards = reader.list_shards(candidates).await.map_err(store_error)?;
         self.report.needs_renewal = shards.values().any(ListShard::needs_renewal);
 
         let after: usize = drafts.values().map(|draft| draft.indicators.len()).sum();
-        let inherited = self
-            .withhold_edits(&mut drafts, &shards, import, &audiences)
-            .await?;
+        let mut inherited = self.withhold_edits(&mut drafts, import, &audiences).await?;
+        inherited.label = label;
 
         if self.config.review {
             let items = drafts.keys().map(|id| fingerprint(id)).collect();
@@ -105,21 +115,22 @@ impl Intake<'_> {
 
     /// Writes the `inherited` edits to the alerts that exist. Those that wait for review get them with a later version.
     pub(super) async fn repeat_edits(&self, inherited: InheritedEdits) -> Result<(), PollError> {
-        let InheritedEdits { by_item, audiences } = inherited;
+        let InheritedEdits {
+            by_item, audiences, ..
+        } = inherited;
         if by_item.is_empty() {
             return Ok(());
         }
 
         let reader = self.sources.catalog.fully_cleared_reader();
-        let shards = reader
-            .list_shards(by_item.keys().cloned().collect(), audiences)
-            .await
-            .map_err(store_error)?;
+        let shards = reader.list_shards(audiences).await.map_err(store_error)?;
 
+        // A copy can have a label that its source could not write.
+        let caller = self.cleared_caller();
         for (item, inheritance) in by_item {
             if let Some(shard) = shards.get(&item) {
                 inheritance
-                    .write(&self.sources.records, self.caller, shard.alert)
+                    .write(&self.sources.records, &caller, shard.alert)
                     .await
                     .map_err(store_error)?;
             }
@@ -145,19 +156,9 @@ impl Intake<'_> {
     async fn withhold_edits(
         &mut self,
         drafts: &mut BTreeMap<String, &mut AlertDraft>,
-        shards: &BTreeMap<String, ListShard>,
         import: &Import<'_>,
-        audiences: &ItemAudiences,
+        audiences: &BTreeMap<String, ItemAudiences>,
     ) -> Result<InheritedEdits, PollError> {
-        // The values of a new shard must not get a lower label than the one that a person has given them.
-        if let Some(label) = shards.values().map(|shard| shard.tlp).max() {
-            for (item, draft) in drafts.iter_mut() {
-                if !shards.contains_key(item) {
-                    draft.tlp = draft.tlp.max(label);
-                }
-            }
-        }
-
         // The earlier source is removed soon, so its name must be remembered.
         if self.report.last_success.is_none() {
             self.report.continues = self.sources_with_same_document();
@@ -175,19 +176,24 @@ impl Intake<'_> {
         }
 
         // An alert that lacks one of the list's readers is about to get a successor, which must inherit from it.
-        let mut kept = Vec::from_iter(audiences.candidates());
-        kept.retain(|audience| !import.replaces_list(audiences, *audience));
-        let audiences = Vec::from_iter(kept.into_iter().map(Option::<&_>::cloned));
-        let items = drafts.keys().cloned().collect();
-        let current = reader.list_shards(items, audiences.clone()).await;
+        let mut kept = ShardAudiences::new();
+        for (item, audiences) in audiences {
+            let all = audiences.candidates();
+            let remaining = all.filter(|audience| !import.replaces_list(audiences, *audience));
+            kept.insert(item.clone(), remaining.map(Option::<&_>::cloned).collect());
+        }
+        let current = reader.list_shards(kept.clone()).await;
 
         let ancestry = Ancestry {
             current: &current.map_err(store_error)?,
             edited: &edits.shards,
-            audiences: &audiences,
+            audiences: &kept,
         };
-        let by_item = ancestry.withhold_edits(drafts);
-        Ok(InheritedEdits { by_item, audiences })
+        Ok(InheritedEdits {
+            by_item: ancestry.withhold_edits(drafts),
+            audiences: kept,
+            label: None,
+        })
     }
 
     /// Returns the names of the site's other sources that read the same document as this one.

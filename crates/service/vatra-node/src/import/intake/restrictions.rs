@@ -10,22 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind};
-use vatra_core::ImportHistory;
 use vatra_formats::identity::{self, fingerprint, item_of};
+use vatra_formats::import::cap::Lineage;
 use vatra_formats::import::{Level, RestrictedValues};
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_schema::alert_elements::{Element, TimelineEntry, read_element};
-use vatra_schema::change::{TLP, Value};
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::change::TLP;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::{AlertKind, AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 use self::requests::Cause;
 use super::Intake;
-use crate::import::erasures::Chain;
+use crate::import::copies::Chain;
+use crate::import::erasures::Erasure;
 use crate::import::source_label;
 use crate::import::versions::{Generation, Generations};
 use crate::read::ImportScope;
@@ -58,12 +59,12 @@ impl Chain {
 
     /// Returns the strictest label that an import has written.
     fn imported_label(&self) -> Option<Tlp> {
-        texts(&self.history, TLP).filter_map(Tlp::find).max()
+        self.texts(TLP).filter_map(Tlp::find).max()
     }
 
     /// Returns whether a version has left the label as it was, and may therefore have had a lower one.
     fn may_have_been_lowered(&self) -> bool {
-        let labels = BTreeSet::from_iter(texts(&self.history, TLP));
+        let labels = BTreeSet::from_iter(self.texts(TLP));
         let mut states = self.versions.iter().flat_map(|it| &it.source_states);
         states.any(|state| state.number as usize > labels.len())
     }
@@ -80,15 +81,14 @@ impl Chain {
             return BTreeMap::new();
         }
 
-        let history = &self.history;
-        let text = |field| Some(Vec::from_iter(texts(history, field)).join("\n"));
-        let entries = elements::<TimelineEntry>(history, "timeline");
-        let keys = history.imported("vulnerabilities");
+        let text = |field| Some(Vec::from_iter(self.texts(field)).join("\n"));
+        let entries = self.elements::<TimelineEntry>("timeline");
+        let keys = self.received("vulnerabilities");
         let imported = AlertView {
             body: text("body"),
             instruction: text("instruction"),
-            indicators: elements(history, "indicators"),
-            references: elements(history, "references"),
+            indicators: self.elements("indicators"),
+            references: self.elements("references"),
             vulnerabilities: keys.map(|(key, _)| key.to_owned()).collect(),
             timeline: entries.into_iter().map(Into::into).collect(),
             ..AlertView::clone(self.original())
@@ -114,24 +114,48 @@ impl Intake<'_> {
         self.end_obsolete_requests(items, generations).await?;
 
         let reader = self.sources.catalog.fully_cleared_reader();
-        let restricting = self.restricting(items, generations).await?;
-        let wanted = restricting.iter().flat_map(|it| lookup_keys(it)).collect();
+        let restricting = self.restricting(items, generations);
+        let wanted = restricting
+            .iter()
+            .flat_map(|it| self.lookup_keys(it))
+            .collect();
         let holders = reader.holders(wanted, ImportScope::All).await?;
 
+        let (member, caller) = (self.sources.context.member, self.cleared_caller());
         let mut chains = BTreeMap::new();
         let mut measures = BTreeMap::<RecordId, Measure>::new();
         let mut causes = BTreeMap::<RecordId, Cause>::new();
         for item in restricting {
-            for alert in holders.of(lookup_keys(item)) {
-                if alert.source() != Some(self.name()) || alert.kind == AlertKind::Note {
+            let mut roots = BTreeMap::new();
+            for alert in holders.of(self.lookup_keys(item)) {
+                if alert.source() == Some(self.name()) && alert.kind != AlertKind::Note {
+                    roots.insert(alert.id, alert.external_id.clone());
+                }
+            }
+
+            let found = generations.get(&item.external_id).into_iter();
+            for (root, orphan) in found.flat_map(|it| it.orphan_roots(member)) {
+                if orphan.source().is_none_or(|source| source == self.name()) {
+                    roots.insert(root, orphan.external_id.clone());
+                }
+            }
+
+            for (id, external_id) in roots {
+                let chain = match chains.remove(&id) {
+                    Some(chain) => Some(chain),
+                    None => reader.unchecked_chain(member, id).await?,
+                };
+                let Some(mut chain) = chain else {
                     continue;
+                };
+                if chain.is_orphan() {
+                    Arc::make_mut(&mut chain.versions[0]).external_id = external_id;
                 }
 
-                let id = alert.id;
-                let chain = match chains.remove(&id) {
-                    Some(chain) => chain,
-                    None => self.sources.chain_of(alert).await?,
-                };
+                self.sources
+                    .note_restricted_additions(&caller, &chain, &item.restricted)
+                    .await?;
+
                 let measure = self.measure(item, &chain, items);
                 if measure >= Some(Measure::Ask) {
                     causes.entry(id).or_default().add(item, &chain);
@@ -184,13 +208,11 @@ impl Intake<'_> {
     }
 
     /// Returns those of `items` that may restrict an alert. Most have only the label that their alert has.
-    ///
-    /// A copy whose original is gone has no known source, so this leaves it to the desk.
-    async fn restricting<'i>(
+    fn restricting<'i>(
         &self,
         items: &'i [Imported],
         generations: &BTreeMap<String, Generations>,
-    ) -> Result<Vec<&'i Imported>, ServiceError> {
+    ) -> Vec<&'i Imported> {
         let mut restricting = Vec::new();
         for item in items.iter().filter(|item| !item.external_id.is_empty()) {
             let label = label_of(item);
@@ -202,24 +224,35 @@ impl Intake<'_> {
                 let may_be_laxer = |it: &Generation| {
                     Some(it.summary.tlp) < label || it.summary.status == AlertStatus::Superseded
                 };
-                is_stricter = found.stored.iter().any(may_be_laxer);
-
-                for (orphan, _) in &found.orphans {
-                    if label > Some(orphan.tlp.max(Tlp::Green)) {
-                        self.ask_desk_about_orphan(orphan, label).await?;
-                    }
-                }
+                is_stricter = found.stored.iter().any(may_be_laxer) || !found.orphans.is_empty();
             }
 
             // These can concern an alert that has another external ID.
-            let is_refused = is_too_strict(item) || label > Some(self.config.tlp);
+            let is_refused = is_too_strict(item)
+                || label > Some(self.config.tlp)
+                || self.refused_messages(item).next().is_some();
             let has_values = item.restricted.fingerprints().next().is_some();
             if is_stricter || is_refused || has_values || is_restricted_indicator(item) {
                 restricting.push(item);
             }
         }
 
-        Ok(restricting)
+        restricting
+    }
+
+    /// Returns the keys that find the alerts of `item`, and the other alerts that hold its restricted STIX indicators.
+    fn lookup_keys(&self, item: &Imported) -> Vec<u64> {
+        let mut keys = vec![fingerprint(&item.external_id)];
+        keys.extend(item.restricted.fingerprints());
+        keys.extend(self.refused_messages(item).map(|id| fingerprint(&id)));
+        keys
+    }
+
+    /// Returns the messages of `item` and those that it references, if it is a CAP message above the source's `--tlp`.
+    fn refused_messages(&self, item: &Imported) -> impl Iterator<Item = String> {
+        let is_refused = draft_of(item).is_some_and(|draft| draft.tlp > self.config.tlp);
+        let lineage = Lineage::of_imported(item).filter(|_| is_refused);
+        lineage.into_iter().flat_map(|it| Vec::from_iter(it.ids()))
     }
 
     /// Decides what `item`, which is one of the items of `document`, requires of `chain`.
@@ -237,6 +270,7 @@ impl Intake<'_> {
         // A message restricts only itself, so one that follows a warning leaves the earlier text as it was.
         if is_warning(&item.external_id) {
             let is_in_force = !chain.current().status.is_terminal();
+            let label = label.max(draft_of(item).map(|draft| draft.tlp));
             let is_stricter = original.tlp < label.unwrap_or(Tlp::AmberStrict);
             return (is_in_force && is_stricter).then_some(Measure::Ask);
         }
@@ -259,7 +293,11 @@ impl Intake<'_> {
             // Without the record, the source may have had this label before, under an alert that had it already.
             let is_certain = tlp > original.tlp || recorded.is_some();
             let is_newer = date.is_none() || chain.dates().all(|known| known < date);
-            if tlp > original.tlp || (has_risen && tlp > chain.lowest_label()) {
+            if chain.is_orphan() {
+                // It may have been released on purpose, and nothing shows that it belongs to this source.
+                let is_stricter = tlp > chain.lowest_label().max(Tlp::Green);
+                measure = (has_risen && is_stricter).then_some(Measure::Ask);
+            } else if tlp > original.tlp || (has_risen && tlp > chain.lowest_label()) {
                 measure = Some(if tlp <= Tlp::Green || self.permits(chain, tlp) {
                     Measure::Raise(tlp)
                 } else {
@@ -325,7 +363,8 @@ impl Intake<'_> {
         let mut drafts = document.iter().filter(|it| it.external_id == item);
         let is_partial = drafts.any(|it| draft_of(it).is_some_and(|draft| draft.source_partial));
 
-        !self.config.review && !is_urgent && !is_partial && !identity::is_list(item)
+        let needs_person = self.config.review || is_urgent || chain.is_orphan();
+        !needs_person && !is_partial && !identity::is_list(item)
     }
 
     /// Erases all versions of `chain` and tells the desk. Returns `false` if that would exceed a bound.
@@ -357,33 +396,28 @@ impl Intake<'_> {
         }
 
         let caller = self.cleared_caller();
-        match self
-            .sources
-            .erase_chain(&caller, chain, cause.date, None)
-            .await
-        {
+        let erasure = Erasure {
+            chain,
+            source: self.name(),
+            restricted_at: cause.date,
+            reason: None,
+        };
+        let additions = match self.sources.erase_chain(&caller, &erasure).await {
             Err(error) if error.kind == ServiceErrorKind::Conflict => return Ok(false),
             result => result?,
-        }
+        };
 
         if erased_now.insert(item.to_owned()) {
-            let notice = chain.erasure_notice(self.name(), vec![source_tag, item_tag]);
+            let notice = erasure.notice(additions, vec![source_tag, item_tag]);
             self.sources.records.notify_desk(&caller, notice).await?;
         }
         Ok(true)
     }
 
     /// Returns the identity of the source, cleared for every label. A restriction also reaches an alert above `--tlp`.
-    fn cleared_caller(&self) -> Caller {
+    pub(super) fn cleared_caller(&self) -> Caller {
         Caller::of_source(self.name(), Tlp::Red)
     }
-}
-
-/// Returns the keys that find the alerts of `item`, and the other alerts that hold its restricted STIX indicators.
-fn lookup_keys(item: &Imported) -> Vec<u64> {
-    let mut keys = vec![fingerprint(&item.external_id)];
-    keys.extend(item.restricted.fingerprints());
-    keys
 }
 
 fn draft_of(item: &Imported) -> Option<&AlertDraft> {
@@ -435,20 +469,4 @@ fn is_replaced_by(alert: &AlertView, document: &[Imported]) -> bool {
 
     let mut indicators = alert.indicators.iter();
     indicators.all(|it| present.contains(&fingerprint(&it.iid)))
-}
-
-/// Returns every text that imports have written to `field`.
-fn texts<'h>(history: &'h ImportHistory, field: &'h str) -> impl Iterator<Item = &'h str> {
-    history
-        .imported(field)
-        .filter_map(|(_, value)| match value {
-            Value::Text(text) => Some(text.as_str()),
-            _ => None,
-        })
-}
-
-/// Returns every element that imports have added to `set`.
-fn elements<T: Element>(history: &ImportHistory, set: &str) -> Vec<T> {
-    let elements = texts(history, set).filter_map(read_element);
-    elements.map(|(element, _)| element).collect()
 }

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use vatra_api_types::{ImportItem, ItemContent, ServiceError};
 use vatra_formats::identity;
 use vatra_protocol::{Audience, RecordId};
-use vatra_schema::enums::AlertKind;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 use super::{Import, is_alarm, is_warning};
+use crate::read::KeptEdits;
 use crate::records::{ItemAudiences, ItemKey, Keep};
 
 /// The audiences for each list of names in a request. Most requests have only one.
@@ -98,6 +100,48 @@ impl Import<'_> {
             draft.audience = audience.as_ref().map(Audience::codes);
         }
         Ok(audience)
+    }
+
+    /// Returns the status with which `item` has ended before a member left its group, unless it has an alert for `audience`.
+    pub(super) async fn ended_among_more(
+        &self,
+        item: &ImportItem,
+        audiences: &ItemAudiences,
+        audience: Option<&Audience>,
+    ) -> Result<Option<AlertStatus>, ServiceError> {
+        let key = match &item.content {
+            ItemContent::Alert(draft) if !is_alarm(item) && !audiences.wider.is_empty() => {
+                ItemKey::of_alert(self.imports.context.member, draft)
+            }
+            _ => None,
+        };
+        let Some(key) = key else {
+            return Ok(None);
+        };
+
+        let records = &self.imports.records;
+        let ended = records.ended_among_more(audiences, &key, audience).await?;
+        Ok(ended.map(|(_, status)| status))
+    }
+
+    /// Applies the decisions about an erased warning to a later `message`. A person has chosen the readers anew if it
+    /// `has_copy`.
+    pub(super) fn succeed_warning(
+        &self,
+        message: &mut AlertDraft,
+        kept: &KeptEdits,
+        has_copy: bool,
+    ) {
+        kept.apply(message);
+        if self.moves_alerts() && !has_copy {
+            kept.narrow(message);
+        }
+
+        let label_max = message.audience.as_ref().map_or(Tlp::Green, |_| Tlp::Red);
+        let label = kept.label.unwrap_or(Tlp::Clear);
+        message.tlp = message
+            .tlp
+            .max(label.min(label_max).min(self.caller.clearance()));
     }
 
     /// Returns whether a list's alert for `audience` gets a successor because it lacks one of the requested readers.

@@ -26,10 +26,11 @@ impl Planner<'_> {
         draft: &mut AlertDraft,
         plan: &mut Plan,
     ) -> Result<bool, ServiceError> {
+        // The caller has decided about the item itself.
         let count = draft.indicators.len();
         draft
             .indicators
-            .retain(|indicator| !self.erased.contains(&indicator.iid));
+            .retain(|indicator| indicator.iid == id || !self.erased.contains(&indicator.iid));
         if draft.indicators.len() < count {
             if draft.indicators.is_empty() && is_loose(id) {
                 return Err(erased_error());

@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::{IfMatch, ServiceError};
-use vatra_protocol::{Audience, RecordId};
+use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_schema::response_elements::Sighting;
 
-use crate::read::{EditedShard, ListShard, repeated_report};
+use crate::read::{
+    EditedShard, KeptEdits, ListShard, ShardAudiences, Verdict, origins_key, repeated_report,
+};
 use crate::records::Records;
 
 /// The type of the indicator that stands in for a removed one until its removal is recorded.
@@ -26,6 +28,8 @@ pub(super) struct Inheritance {
     removed: Vec<String>,
     /// The indicators that people have changed or added.
     written: Vec<Indicator>,
+    /// The IDs of those that the source lists. The alert will show only that people have written them.
+    listed: Vec<String>,
     /// This member's reports of false positives. They also unblock the alert's values at the other members.
     reports: Vec<Sighting>,
     /// The copies of `written` that stay behind in the other shards of the list.
@@ -39,7 +43,7 @@ pub(super) struct Ancestry<'a> {
     /// Newest first, so that a later decision about a value outranks an earlier one.
     pub(super) edited: &'a [EditedShard],
     /// The audiences that a new alert can get.
-    pub(super) audiences: &'a [Option<Audience>],
+    pub(super) audiences: &'a ShardAudiences,
 }
 
 impl Ancestry<'_> {
@@ -79,7 +83,7 @@ impl Ancestry<'_> {
                         own.has_unimported_edit(&indicator.iid)
                             && own.written.get(&indicator.iid) != Some(&indicator)
                     }
-                    None => self.inherit_edit(&indicator, draft, &earlier, &mut inheritance),
+                    None => self.inherit_edit(&indicator, item, draft, &earlier, &mut inheritance),
                 };
                 if !is_withheld {
                     draft.indicators.push(indicator);
@@ -98,6 +102,7 @@ impl Ancestry<'_> {
     fn inherit_edit(
         &self,
         listed: &Indicator,
+        item: &str,
         draft: &AlertDraft,
         earlier: &[&EditedShard],
         inheritance: &mut Inheritance,
@@ -110,7 +115,8 @@ impl Ancestry<'_> {
         match shard.written.get(iid) {
             None => inheritance.removed.push(iid.clone()),
             Some(written) if written == listed => return false,
-            Some(written) if self.may_disclose(shard, draft) => {
+            Some(written) if self.may_disclose(shard, item, draft) => {
+                inheritance.listed.push(iid.clone());
                 inheritance.written.push(written.clone());
                 if self.is_current(shard) {
                     let copies = inheritance.left_behind.entry(shard.id).or_default();
@@ -126,13 +132,13 @@ impl Ancestry<'_> {
 
     /// Returns the indicators that people have added to alerts which the list has left, and that it lacks.
     fn additions(&self, drafts: &BTreeMap<String, &mut AlertDraft>) -> Vec<Indicator> {
-        let Some(first) = drafts.values().next() else {
+        let Some((item, first)) = drafts.first_key_value() else {
             return Vec::new();
         };
 
         let mut additions = BTreeMap::new();
         for (index, shard) in self.edited.iter().enumerate() {
-            if self.is_current(shard) || !self.may_disclose(shard, first) {
+            if self.is_current(shard) || !self.may_disclose(shard, item, first) {
                 continue;
             }
 
@@ -156,18 +162,28 @@ impl Ancestry<'_> {
         self.current.values().any(|it| it.alert == shard.id)
     }
 
-    /// Returns whether every reader of the alert of `draft` may read what people have written in `shard`.
-    fn may_disclose(&self, shard: &EditedShard, draft: &AlertDraft) -> bool {
+    /// Returns whether every reader of the alert of `item`, whose version is `draft`, may read what people have written in
+    /// `shard`.
+    fn may_disclose(&self, shard: &EditedShard, item: &str, draft: &AlertDraft) -> bool {
+        // A copy can have further readers and a lower label.
+        let (audiences, label) = match self.current.get(item) {
+            Some(alert) => (
+                std::slice::from_ref(&alert.audience),
+                alert.tlp.min(draft.tlp),
+            ),
+            None => (&self.audiences[item][..], draft.tlp),
+        };
+
         let adds_readers = shard.audience.as_ref().is_some_and(|readers| {
-            let mut audiences = self.audiences.iter();
+            let mut audiences = audiences.iter();
             audiences.any(|audience| readers.is_widened_by(audience.as_ref()))
         });
-        shard.tlp <= draft.tlp && !adds_readers
+        shard.tlp <= label && !adds_readers
     }
 }
 
 impl Inheritance {
-    /// Writes the edits and the reports to `alert`.
+    /// Writes the edits and the reports to `alert`. `caller` must be cleared for every label.
     pub(super) async fn write(
         self,
         records: &Records,
@@ -179,6 +195,11 @@ impl Inheritance {
                 .repeat_false_positives(caller, alert, self.reports)
                 .await?;
         }
+
+        let listed = KeptEdits::about(self.listed.iter().map(String::as_str), Verdict::Listed);
+        records
+            .keep_edits(caller, origins_key(alert), listed)
+            .await?;
 
         // Only an indicator that is present can be removed.
         let mut add = self.written;

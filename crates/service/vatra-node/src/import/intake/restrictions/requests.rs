@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_formats::Imported;
-use vatra_formats::identity::{fingerprint, item_of};
+use vatra_formats::identity::fingerprint;
 use vatra_protocol::WallMs;
 use vatra_schema::enums::Tlp;
-use vatra_schema::view::AlertView;
 
-use super::{draft_of, is_alert_of, is_warning, label_of};
-use crate::import::erasures::{Chain, DATE_PREFIX, REQUEST_TAG};
+use super::{draft_of, is_alert_of, label_of};
+use crate::import::copies::Chain;
+use crate::import::erasures::{DATE_PREFIX, REQUEST_TAG, SOURCE_PREFIX};
 use crate::import::intake::Intake;
 use crate::import::versions::Generations;
 use crate::records::Notice;
@@ -85,14 +85,7 @@ impl Release {
 impl Intake<'_> {
     /// Offers the desk the erasure of `chain`.
     pub(super) async fn ask_desk(&self, chain: &Chain, cause: &Cause) -> Result<(), ServiceError> {
-        let original = chain.original();
-
-        // Nothing of a restricted message is allowed, and without a bar, the earlier ones would bring its warning back.
-        if item_of(original).is_some_and(is_warning) {
-            return self.request_erasure(original, cause, Vec::new()).await;
-        }
-
-        let mut tags = vec![REQUEST_TAG.to_owned()];
+        let mut tags = vec![REQUEST_TAG.to_owned(), self.request_owner_tag()];
         tags.extend(cause.date.map(|date| format!("{DATE_PREFIX}{}", date.0)));
 
         // A value stays restricted even if the source no longer lists it.
@@ -103,20 +96,25 @@ impl Intake<'_> {
             };
             tags.push(release.tag());
         }
-        self.request_erasure(original, cause, tags).await
-    }
 
-    /// Offers the desk the erasure of a copy whose original is gone, and whose item has the label `level` now.
-    pub(super) async fn ask_desk_about_orphan(
-        &self,
-        orphan: &AlertView,
-        level: Option<Tlp>,
-    ) -> Result<(), ServiceError> {
-        let cause = Cause {
-            level,
-            ..Cause::default()
+        let original = chain.original();
+        let id = original.id;
+        let notice = Notice {
+            cause: format!("restricted {id} {}", cause.key()),
+            alert: Some(id),
+            tlp: original.tlp,
+            is_urgent: true,
+            text: format!(
+                "Source {} has restricted content of alert {id}, which can still be read. To erase it with its copies, run \
+                 `vatra erase {id} --restricted --reason TEXT`. What the source still allows is then imported again.",
+                self.name()
+            ),
+            tags,
         };
-        self.request_erasure(orphan, &cause, Vec::new()).await
+        self.sources
+            .records
+            .notify_desk_anew(&self.cleared_caller(), notice)
+            .await
     }
 
     /// Erases the notices about those of `items` that their source has released again.
@@ -130,6 +128,9 @@ impl Intake<'_> {
             let found = generations.get(&item.external_id);
             let alerts = found.into_iter().flat_map(|it| &it.stored);
             by_alert.extend(alerts.map(|alert| (alert.id, item)));
+
+            let orphans = found.into_iter().flat_map(|it| &it.orphans);
+            by_alert.extend(orphans.map(|(orphan, _)| (orphan.id, item)));
         }
 
         let reader = self.sources.catalog.fully_cleared_reader();
@@ -160,47 +161,8 @@ impl Intake<'_> {
         Ok(())
     }
 
-    /// Stores the notice. Its command lets the item return only if `tags` has [`REQUEST_TAG`].
-    async fn request_erasure(
-        &self,
-        alert: &AlertView,
-        cause: &Cause,
-        mut tags: Vec<String>,
-    ) -> Result<(), ServiceError> {
-        let id = alert.id;
-        let (option, consequence) = if tags.iter().any(|tag| tag == REQUEST_TAG) {
-            (
-                "--restricted",
-                "What the source still allows is then imported again.",
-            )
-        } else {
-            (
-                "--all-versions",
-                "Its source then no longer updates it, so publish what is still needed yourself.",
-            )
-        };
-        tags.push(self.request_owner_tag());
-
-        let notice = Notice {
-            cause: format!("restricted {id} {}", cause.key()),
-            alert: Some(id),
-            tlp: alert.tlp,
-            is_urgent: true,
-            text: format!(
-                "Source {} has restricted content of alert {id}, which can still be read. To erase it with its copies, run \
-                 `vatra erase {id} {option} --reason TEXT`. {consequence}",
-                self.name()
-            ),
-            tags,
-        };
-        self.sources
-            .records
-            .notify_desk_anew(&self.cleared_caller(), notice)
-            .await
-    }
-
     /// Returns the classification of this source's notices. Another source of the same item does not speak for it.
     fn request_owner_tag(&self) -> String {
-        format!("restricted-by:{:016x}", fingerprint(self.name()))
+        format!("{SOURCE_PREFIX}{}", self.name())
     }
 }
