@@ -13,6 +13,8 @@ use super::handover::Custody;
 
 /// Maximum number of problems with single items.
 const PROBLEMS_MAX: usize = 10;
+/// Maximum size of an encoded report. It leaves room for the fields that a sibling of another version adds.
+const ENCODED_BYTES_MAX: usize = vatra_site::REPORT_BYTES_MAX - 200;
 /// Maximum number of types of objects that are counted separately.
 const LEFT_OUT_TYPES_MAX: usize = 8;
 /// Maximum length of such a type, in bytes.
@@ -71,8 +73,24 @@ impl Report {
         crate::sink_trust::decode_progress(&source.report)
     }
 
+    /// Encodes the report for the site's state. The least important problems are left out if it would not fit.
     pub(super) fn encode(&self) -> String {
-        serde_json::json!(self).to_string()
+        let mut report = self.clone();
+        loop {
+            let encoded = serde_json::json!(report).to_string();
+            if encoded.len() <= ENCODED_BYTES_MAX || report.problems.is_empty() {
+                return encoded;
+            }
+            report.remove_least_problem();
+        }
+    }
+
+    /// Removes the oldest of the least important problems.
+    fn remove_least_problem(&mut self) {
+        if let Some(least) = (0..self.problems.len()).min_by_key(|index| self.problems[*index].kind)
+        {
+            self.problems.remove(least);
+        }
     }
 
     /// Records a problem with `item`, in place of an earlier one of its kind. If the list is full, the oldest of the least
@@ -89,11 +107,8 @@ impl Report {
             at,
         });
 
-        if self.problems.len() > PROBLEMS_MAX
-            && let Some(least) =
-                (0..self.problems.len()).min_by_key(|index| self.problems[*index].kind)
-        {
-            self.problems.remove(least);
+        if self.problems.len() > PROBLEMS_MAX {
+            self.remove_least_problem();
         }
     }
 
