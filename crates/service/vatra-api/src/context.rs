@@ -28,7 +28,7 @@ use crate::middleware::body::{check_content_encoding, check_content_length, coll
 use crate::middleware::cors::AllowedOrigins;
 use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
-use crate::middleware::oidc::Provider;
+use crate::middleware::oidc::{Provider, revalidation};
 use crate::middleware::pool::{Pool, Reservation};
 use crate::taxii_pollers::Pollers;
 
@@ -234,9 +234,14 @@ impl Api {
             .set_max(shared.node.subscribers_max());
     }
 
+    /// Ends the sessions and streams whose credentials are no longer valid, and saves the [`AccessState`]. Never returns.
+    pub async fn maintain_access(self) {
+        tokio::join!(self.track_access(), revalidation::run(&self.shared));
+    }
+
     /// Closes the streams of expired tokens and sessions, reports the use of tokens and any lack of capacity to the
     /// health check, and saves the [`AccessState`], every second. Never returns.
-    pub async fn maintain_access(self) {
+    async fn track_access(&self) {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
             ticks.tick().await;

@@ -2,9 +2,10 @@
 //!
 //! The node keeps no state for a sign-in in progress, so unauthenticated clients cannot fill a table. The browser holds
 //! a random secret in a cookie, and the `state`, the `nonce` and the PKCE verifier are all derived from that secret.
-//! The provider is contacted only during a sign-in. See ADR 0110.
+//! Afterwards, [`revalidation`] asks the provider regularly whether the person still has access. See ADR 0110.
 
 mod id_token;
+pub(crate) mod revalidation;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -13,10 +14,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use axum::http::header::{ACCEPT, AUTHORIZATION, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use openidconnect::core::{
+    CoreAuthenticationFlow, CoreClient, CoreProviderMetadata, CoreTokenResponse,
+};
 use openidconnect::url::Url;
 use openidconnect::{
     AccessToken, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
@@ -33,6 +39,7 @@ use vatra_egress::tls::ServerSettings;
 use vatra_protocol::Sha256;
 use vatra_protocol::text::truncate;
 
+use self::revalidation::{Grant, GrantToken};
 use super::cookies;
 
 /// Timeout for one request to the provider.
@@ -103,8 +110,7 @@ pub(crate) enum SignInError {
 
 /// A person whom the provider has authenticated.
 pub(crate) struct Person {
-    /// The provider's permanent identifier.
-    pub(crate) subject: String,
+    pub(crate) grant: Grant,
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
     /// Whether the provider has left out the groups because there are too many.
@@ -131,17 +137,15 @@ struct Endpoints {
 }
 
 impl Endpoints {
-    /// Redeems an authorization code. Returns the unverified ID token and the access token.
-    async fn exchange(
+    /// Returns an HTTP client for the token endpoint that moves the ID token of a response to `id_token`, before the
+    /// library parses it. See the `id_token` module.
+    fn token_client(
         &self,
-        code: String,
-        verifier: PkceCodeVerifier,
-    ) -> Result<(String, AccessToken), SignInError> {
-        // Take the ID token out of the response before the library parses it. See the `id_token` module.
-        let id_token = Arc::new(OnceLock::new());
+        id_token: &Arc<OnceLock<String>>,
+    ) -> impl Fn(HttpRequest) -> BoxFuture<'static, io::Result<HttpResponse>> + use<> {
         let http = self.http.clone();
-        let received = Arc::clone(&id_token);
-        let send = move |request: HttpRequest| {
+        let received = Arc::clone(id_token);
+        move |request| {
             let sending = send(http.clone(), request);
             let received = Arc::clone(&received);
             async move {
@@ -152,9 +156,20 @@ impl Endpoints {
                     received.get_or_init(|| token);
                     *response.body_mut() = Value::Object(fields).to_string().into_bytes();
                 }
-                io::Result::Ok(response)
+                Ok(response)
             }
-        };
+            .boxed()
+        }
+    }
+
+    /// Redeems an authorization code. Returns the unverified ID token and the other tokens.
+    async fn exchange(
+        &self,
+        code: String,
+        verifier: PkceCodeVerifier,
+    ) -> Result<(String, CoreTokenResponse), SignInError> {
+        let id_token = Arc::default();
+        let send = self.token_client(&id_token);
 
         let request = self
             .client
@@ -176,7 +191,7 @@ impl Endpoints {
             .get()
             .cloned()
             .ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
-        Ok((id_token, response.access_token().clone()))
+        Ok((id_token, response))
     }
 
     /// Returns the claims about `subject` from the UserInfo endpoint, if the provider has one (Core, section 5.3).
@@ -199,6 +214,13 @@ impl Endpoints {
             .map_err(|error| unavailable(&error))?;
 
         let status = response.status();
+        if status == StatusCode::UNAUTHORIZED {
+            return Err(rejected(
+                "invalid access token",
+                "the UserInfo endpoint refused it",
+            ));
+        }
+
         match serde_json::from_slice::<Value>(response.body()) {
             Ok(claims) if status.is_success() && claims["sub"] == subject => Ok(Some(claims)),
             _ => Err(SignInError::Unavailable(format!(
@@ -239,11 +261,7 @@ impl Provider {
         );
         let request =
             request.set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
-        Ok(request
-            .add_scopes(config.scopes.iter().cloned().map(Scope::new))
-            .url()
-            .0
-            .into())
+        Ok(request.add_scopes(scopes(config)).url().0.into())
     }
 
     /// Redeems an authorization code, and verifies the signature, issuer, audience, expiry and nonce of the ID token.
@@ -269,32 +287,46 @@ impl Provider {
 
         let discovered = self.discover(config).await?;
         let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
-        let (token, access_token) = discovered.exchange(code, verifier).await?;
+        let (token, tokens) = discovered.exchange(code, verifier).await?;
 
         let nonce = Nonce::new(derive(secret, "nonce"));
-        let claims =
-            id_token::verify(config, &discovered.metadata, &token, &nonce).map_err(|reason| {
+        let claims = id_token::verify(config, &discovered.metadata, &token, Some(&nonce)).map_err(
+            |reason| {
                 tracing::warn!(?reason, "rejected ID token");
                 rejected("invalid ID token", reason)
-            })?;
+            },
+        )?;
         let subject = claims["sub"].as_str().unwrap_or_default().to_owned();
         let mut sources = vec![claims];
+        let has_groups_in_id_token = claim(&sources, &config.groups_claim).is_some();
 
         // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
         let lacks_claim = claim(&sources, &config.name_claim).is_none()
             || claim(&sources, &config.groups_claim).is_none();
         if lacks_claim {
-            sources.extend(discovered.user_info(&access_token, &subject).await?);
+            sources.extend(
+                discovered
+                    .user_info(tokens.access_token(), &subject)
+                    .await?,
+            );
         }
 
-        let groups = match claim(&sources, &config.groups_claim) {
-            Some(Value::Array(groups)) => groups
-                .iter()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect(),
-            Some(Value::String(group)) => vec![group.clone()],
-            _ => Vec::new(),
+        let token = match tokens.refresh_token() {
+            Some(token) => GrantToken::Refresh(token.clone()),
+            None if discovered.metadata.userinfo_endpoint().is_some() => {
+                tracing::warn!(
+                    "the identity provider issued no refresh token, so the session ends with its access token; \
+                     allow refresh tokens for the client, or add offline_access to api.oidc.scopes"
+                );
+                GrantToken::Access(tokens.access_token().clone())
+            }
+            None => {
+                return Err(rejected(
+                    "no refresh token",
+                    "the node could not notice a disabled account; ask an administrator to allow refresh tokens for \
+                     the client, or to add offline_access to api.oidc.scopes",
+                ));
+            }
         };
 
         let name = claim(&sources, &config.name_claim)
@@ -302,9 +334,13 @@ impl Provider {
             .unwrap_or(&subject)
             .to_owned();
         Ok(Person {
-            subject,
+            grant: Grant {
+                subject,
+                token,
+                has_groups_in_id_token,
+            },
             name,
-            groups,
+            groups: groups_in(&sources, &config.groups_claim),
             has_group_overage: has_overage(&sources, &config.groups_claim),
             evidence: describe_groups_claim(&sources, &config.groups_claim),
         })
@@ -326,6 +362,29 @@ impl Provider {
             }
         }
     }
+}
+
+/// Returns the scopes to request besides `openid`.
+///
+/// Entra ID issues a refresh token only for `offline_access`. Other providers do not get that scope unasked, because they
+/// may refuse the sign-in: Keycloak does so for a user who lacks the role of that name.
+fn scopes(config: &OidcConfig) -> Vec<Scope> {
+    const OFFLINE_ACCESS: &str = "offline_access";
+    const ENTRA_ISSUERS: [&str; 3] = [
+        "https://login.microsoftonline.com/",
+        "https://login.microsoftonline.us/",
+        "https://login.partner.microsoftonline.cn/",
+    ];
+
+    let mut scopes = config.scopes.clone();
+    let is_entra = ENTRA_ISSUERS
+        .iter()
+        .any(|start| config.issuer.starts_with(start));
+    if is_entra && !scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
+        scopes.push(OFFLINE_ACCESS.to_owned());
+    }
+
+    scopes.into_iter().map(Scope::new).collect()
 }
 
 /// Fetches the provider's metadata and signing keys (OpenID Connect Discovery 1.0).
@@ -414,6 +473,19 @@ fn claim<'c>(sources: &'c [Value], name: &str) -> Option<&'c Value> {
     sources.iter().find_map(find)
 }
 
+/// Returns the groups in the claim `name`. Keycloak and Entra ID omit the claim for a person who has none.
+fn groups_in(sources: &[Value], name: &str) -> Vec<String> {
+    match claim(sources, name) {
+        Some(Value::Array(groups)) => groups
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect(),
+        Some(Value::String(group)) => vec![group.clone()],
+        _ => Vec::new(),
+    }
+}
+
 /// Returns whether the claim `name` is only referred to, as Entra ID does with more than 200 groups.
 fn has_overage(sources: &[Value], name: &str) -> bool {
     let refers_to_it = |claims: &Value| claims["_claim_names"].get(name).is_some();
@@ -497,6 +569,23 @@ mod tests {
                 .or(Cookie::Session.read(&other, &headers)),
             None
         );
+    }
+
+    #[test]
+    fn only_entra_id_is_asked_for_offline_access() {
+        let requested = |issuer: &str| {
+            scopes(&OidcConfig {
+                issuer: issuer.to_owned(),
+                ..OidcConfig::default()
+            })
+        };
+
+        let offline = Scope::new("offline_access".to_owned());
+        assert_eq!(
+            requested("https://login.microsoftonline.com/tenant/v2.0"),
+            [offline]
+        );
+        assert!(requested("https://id.example/realms/staff").is_empty());
     }
 
     #[test]

@@ -166,7 +166,7 @@ pub(crate) async fn complete_sso(
         .groups
         .retain(|group| oidc.groups.iter().any(|rule| rule.name == *group));
 
-    let mut subjects = vec![format!("sub={}", person.subject)];
+    let mut subjects = vec![format!("sub={}", person.grant.subject)];
     if let Some(rule) = oidc.rule_for(&person.groups) {
         subjects.push(format!("group={}", rule.name));
     }
@@ -174,6 +174,7 @@ pub(crate) async fn complete_sso(
     let credential = Credential::Provider {
         issuer: oidc.issuer.clone(),
         groups: person.groups,
+        grant: Some(person.grant),
     };
     let session = shared.authenticator.open_session(&name, credential)?;
     let event = AuditEvent::done(

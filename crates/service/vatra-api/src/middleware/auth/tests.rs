@@ -72,6 +72,7 @@ fn of_provider(groups: &[&str]) -> Credential {
     Credential::Provider {
         issuer: "https://id.example".to_owned(),
         groups,
+        grant: None,
     }
 }
 

@@ -24,11 +24,13 @@ use vatra_config::OidcConfig;
 const VALIDATED_CLAIMS: [&str; 6] = ["iss", "sub", "aud", "exp", "iat", "nonce"];
 
 /// Returns all claims of `token`, or the reason why its signature, issuer, audience, expiry or nonce is invalid.
+///
+/// `nonce` is `None` for the response to a refresh, which no browser has carried (section 12.2).
 pub(super) fn verify(
     config: &OidcConfig,
     provider: &CoreProviderMetadata,
     token: &str,
-    nonce: &Nonce,
+    nonce: Option<&Nonce>,
 ) -> Result<Value, String> {
     let [header, payload, _signature] = Vec::from_iter(token.split('.'))[..] else {
         return Err("it is not a signed JWT; disable the encryption of ID tokens".to_owned());
@@ -48,8 +50,12 @@ pub(super) fn verify(
         .parse::<CoreIdToken>()
         .map_err(|error| describe(&error))?;
 
-    copy.claims(&verifier(config, provider), nonce)
-        .map_err(|error| describe(&error))?;
+    let verifier = verifier(config, provider);
+    let verified = match nonce {
+        Some(nonce) => copy.claims(&verifier, nonce),
+        None => copy.claims(&verifier, |_: Option<&Nonce>| Ok(())),
+    };
+    verified.map_err(|error| describe(&error))?;
 
     if let Some(Value::String(party)) = claims.get("azp")
         && *party != config.client_id
@@ -181,7 +187,12 @@ mod tests {
         };
 
         let token = format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature));
-        verify(&config, &provider, &token, &Nonce::new("n".to_owned()))
+        verify(
+            &config,
+            &provider,
+            &token,
+            Some(&Nonce::new("n".to_owned())),
+        )
     }
 
     /// Verifies a token that claims to use `algorithm`, is signed with `secret`, and has `overrides` among its claims.
