@@ -338,6 +338,41 @@ fn added_contact_does_not_redirect_a_page() -> Result<()> {
 }
 
 #[test]
+fn absence_in_one_calendar_keeps_its_person_off_call_in_every_contact() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let add = |name: &str| {
+        anyhow::Ok(text(
+            &lab.json(UA, &format!("contact add --name {name}"))?,
+            "id",
+        ))
+    };
+    let (desk, leave) = (add("Desk")?, add("Personnel")?);
+    add("Olena")?;
+    add("Taras")?;
+
+    let start = WallMs(now().0 - 3_600_000).to_string()[..19].replace(['-', ':'], "");
+    let import = |contact: &str, title: &str| {
+        let calendar = format!(
+            "BEGIN:VCALENDAR\nBEGIN:VEVENT\nSUMMARY:{title}\nDTSTART:{start}Z\nDURATION:P1D\nEND:VEVENT\nEND:VCALENDAR\n"
+        );
+        let path = lab.write("rota.ics", &calendar)?;
+        lab.json(UA, &format!("contact import-rota {contact} {path}"))?;
+        anyhow::Ok(items(lab.client(UA), "on-call")?[0]["people"][0]["name"].clone())
+    };
+
+    assert_eq!(import(&desk, "Olena")?, "Olena");
+    assert_eq!(import(&leave, "Olena vacation")?, Value::Null);
+    assert_eq!(import(&desk, "Olena")?, Value::Null);
+
+    // The note that remembers the absence is no news for the desk.
+    assert!(!lab.json(UA, "duty")?.to_string().contains("absences_of"));
+
+    import(&leave, "Taras vacation")?;
+    assert_eq!(import(&desk, "Olena")?, "Olena");
+    Ok(())
+}
+
+#[test]
 fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let ua = lab.client(UA);

@@ -1,5 +1,8 @@
 //! Import of a rota as the shifts of one contact.
 
+mod absence_notes;
+mod absences;
+mod cuts;
 mod patterns;
 mod review;
 #[cfg(test)]
@@ -19,28 +22,26 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::errors::service_error;
 use vatra_schema::contact_elements::Shift;
-use vatra_schema::draft::{ContactPatch, SetPatch};
 use vatra_schema::enums::{ContactStatus, Party, Tlp};
-use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::view::ContactView;
 
+use self::absence_notes::{ABSENCES_MAX, AbsenceNote};
+use self::absences::{Absence, Absences, Origin};
 use self::patterns::{Titles, check_understood};
 use self::review::Review;
-use self::turns::Absences;
 use super::Desk;
 use super::contacts::names_of;
 use super::roster::{MemberRoster, gaps};
 use super::upload::Upload;
 use crate::read::Disclosed;
 
-const OTHER_SCHEDULE: &str = "the file seems to be another schedule: it would remove all primary or all backup shifts of the previous import, or leave half of their time uncovered";
-const OTHER_SCHEDULE_REMEDY: &str =
-    "to keep both schedules, import it into another contact; otherwise use --replace";
+const REPLACE_REMEDY: &str = "if it is a new version of the same schedule, use --replace; to keep both schedules, import it into another contact";
 
 impl Desk {
-    /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar or table. Shifts that were entered
-    /// by hand are kept. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift ahead, has a
-    /// stricter label than the contact or a title that is not understood, or is another schedule.
+    /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar or table, and removes its
+    /// absences from all other shifts. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift
+    /// ahead, has a stricter label than the contact or a title that is not understood, or takes a shift from somebody
+    /// without `replace`.
     pub async fn import_rota(
         &self,
         caller: &Caller,
@@ -57,12 +58,7 @@ impl Desk {
         let upload = Upload::new(text, file)?;
         let desk = self.clone();
         let reader = self.catalog.reader(caller);
-        let Planned {
-            rota,
-            shifts,
-            remove,
-            ..
-        } = reader
+        let planned = reader
             .read("importRota", move |records| {
                 let not_found = || service_error(LocalError::NotFound(id));
                 let owner = records.row(id).ok_or_else(not_found)?.summary.owner;
@@ -72,56 +68,68 @@ impl Desk {
                     .find(|contact| contact.id == id)
                     .ok_or_else(not_found)?;
 
-                let value = plan(&upload, &titles, contact, &contacts, wall())
+                let notes = AbsenceNote::read_all(records, desk.context.member)?;
+                let value = plan(&upload, &titles, contact, &contacts, &notes, wall())
                     .map_err(ServiceError::from)?;
                 let records = value.sources.iter().copied().collect();
                 Ok(Disclosed { value, records })
             })
             .await?;
 
-        if !dry_run {
-            check_storable(&rota, replace)?;
+        if dry_run {
+            return Ok(planned.rota);
+        }
+        planned.check_storable(replace)?;
 
-            let patch = ContactPatch {
-                shifts: SetPatch::Change {
-                    add: shifts,
-                    remove,
-                },
-                ..ContactPatch::default()
-            };
-            patch.check()?;
+        let mut patches = Vec::new();
+        for (holder, shifts) in &planned.changes {
+            for patch in cuts::patches(holder, shifts) {
+                patch.check()?;
+                patches.push((holder.id, patch));
+            }
+        }
+
+        // Each write is complete in itself, so repeating an interrupted import makes the remaining ones.
+        for (holder, patch) in patches {
             self.records
-                .update_contact(caller, id, patch, IfMatch::default())
+                .update_contact(caller, holder, patch, IfMatch::default())
+                .await?;
+        }
+        if let Some(note) = &planned.note {
+            self.store_note(caller, note.draft(self.context.member), None)
                 .await?;
         }
 
-        Ok(rota)
+        Ok(planned.rota)
     }
-}
-
-/// Fails if storing `rota` would rest on a guess about what the file means.
-fn check_storable(rota: &Rota, may_replace: bool) -> Result<(), FieldError> {
-    check_understood(&rota.patterns)?;
-    if rota.other_schedule && !may_replace {
-        return Err(FieldError::new(
-            "replace",
-            format!("is not set, but {OTHER_SCHEDULE}"),
-            OTHER_SCHEDULE_REMEDY,
-        ));
-    }
-
-    Ok(())
 }
 
 /// What an import will do.
 struct Planned {
     rota: Rota,
-    /// The shifts to store, which have the IDs of their people.
-    shifts: Vec<Shift>,
-    /// The IDs of the earlier imported shifts that none of the new ones replaces.
-    remove: Vec<String>,
+    /// The contacts to change, each with all the shifts that it will have. The one that holds the rota comes first.
+    changes: Vec<(ContactView, Vec<Shift>)>,
+    /// The absences to remember, unless they are unchanged.
+    note: Option<AbsenceNote>,
+    /// Which shifts of the previous import are taken from their people.
+    removal: Option<String>,
     /// The contacts that the result can name.
     sources: BTreeSet<(RecordId, Tlp)>,
+}
+
+impl Planned {
+    /// Fails if storing the rota would rest on a guess about what the file means.
+    fn check_storable(&self, may_replace: bool) -> Result<(), FieldError> {
+        check_understood(&self.rota.patterns)?;
+        match &self.removal {
+            Some(removal) if !may_replace => Err(FieldError::new(
+                "replace",
+                format!("is not set, but {removal}"),
+                REPLACE_REMEDY,
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 fn plan(
@@ -129,6 +137,7 @@ fn plan(
     meanings: &BTreeMap<String, TitleMeaning>,
     desk: &ContactView,
     contacts: &[Arc<ContactView>],
+    notes: &BTreeMap<RecordId, AbsenceNote>,
     now: WallMs,
 ) -> Result<Planned, FieldError> {
     let others = contacts
@@ -148,7 +157,15 @@ fn plan(
         ignored_columns,
         ..
     } = read(upload, desk, names.clone(), now)?;
-    let mut titles = Titles::read(&events, &calendar, &Names::new(&desk.name, names), meanings);
+
+    let roster_before = MemberRoster::new(desk.owner, others.clone().chain([desk]));
+    let before = roster_before.staffed(now, WallMs(u64::MAX));
+    let kept = before
+        .iter()
+        .filter(|it| it.desk.id != desk.id || !it.is_imported());
+    let kept = Vec::from_iter(kept.map(|it| (it.shift.from, it.shift.to)));
+    let read_titles = |names: &Names| Titles::read(&events, &calendar, names, meanings, &kept);
+    let mut titles = read_titles(&Names::new(&desk.name, names));
 
     // One person's own calendar is imported into that person's contact.
     let name = desk.name.to_lowercase();
@@ -157,8 +174,7 @@ fn plan(
             .iter()
             .any(|event| event.title.to_lowercase() == name);
     if !titles.names_somebody() && is_personal {
-        let names = Names::personal(desk.id, names_of(desk));
-        titles = Titles::read(&events, &calendar, &names, meanings);
+        titles = read_titles(&Names::personal(desk.id, names_of(desk)));
     }
 
     let patterns = titles.patterns(&mut warnings);
@@ -174,7 +190,8 @@ fn plan(
         ));
     }
 
-    let absences = Absences::of(&titles);
+    let stated = Absences::of(&titles, &[]);
+    let absences = Absences::of(&titles, &remembered(others.clone(), notes, now));
     let turns = turns::resolve(&titles, &absences, now, &mut warnings);
     let mut shifts = Vec::new();
     for (number, turn) in turns.into_iter().enumerate() {
@@ -188,50 +205,56 @@ fn plan(
         });
     }
 
-    let (imported, manual): (Vec<_>, Vec<_>) = desk
+    let by_hand = desk
         .shifts
         .iter()
-        .partition(|shift| shift.id.starts_with(ID_PREFIX));
-    let room = ELEMENTS_MAX.saturating_sub(manual.len());
-    let first_omitted = shifts.get(room).map(|shift| shift.from);
-    if let Some(from) = first_omitted {
-        warnings.push(format!(
-            "a contact holds {ELEMENTS_MAX} shifts; import the rota again before {} UTC",
-            minutes(from)
-        ));
-        shifts.truncate(room);
+        .filter(|shift| !shift.id.starts_with(ID_PREFIX));
+    shifts.extend(cuts::cut(desk, by_hand, &stated, now, &mut warnings));
+    let first_omitted = cuts::fit(desk, &mut shifts, &mut warnings);
+
+    let mut changes = vec![(desk.clone(), shifts)];
+    let mut unchanged = Vec::new();
+    for holder in others {
+        match without_absences(holder, &stated, now, &mut warnings) {
+            Some(shifts) => changes.push((holder.clone(), shifts)),
+            None => unchanged.push(holder),
+        }
     }
 
-    let replaced = imported
-        .into_iter()
-        .filter(|old| shifts.iter().all(|new| new.id != old.id));
-    let remove = replaced.map(|shift| shift.id.clone()).collect();
-
     // The preview uses the rules that will apply once the shifts are stored.
-    let updated = ContactView {
-        shifts: shifts.iter().chain(manual).cloned().collect(),
-        ..desk.clone()
-    };
-    let roster_before = MemberRoster::new(desk.owner, others.clone().chain([desk]));
-    let roster_after = MemberRoster::new(desk.owner, others.chain([&updated]));
-    let before = roster_before.staffed(now, WallMs(u64::MAX));
+    let updated = Vec::from_iter(changes.iter().map(|(holder, shifts)| ContactView {
+        shifts: shifts.clone(),
+        ..holder.clone()
+    }));
+    let roster_after = MemberRoster::new(desk.owner, unchanged.into_iter().chain(&updated));
     let after = roster_after.staffed(now, WallMs(u64::MAX));
 
     let review = Review::new(desk.id, &after, now);
-    warnings.extend(review.unstaffed(&shifts));
-    warnings.extend(review.absent_elsewhere(&absences));
+    warnings.extend(review.unstaffed(&updated[0].shifts));
     warnings.extend(review.overlapping_primaries());
     warnings.extend(review.times_without_primary());
-    warnings.extend(review.removed(&before));
 
     // The shifts are incomplete while a title lacks its meaning.
-    let other_schedule = check_understood(&patterns).is_ok()
-        && review.is_other_schedule(&before, &absences, first_omitted);
-    if other_schedule {
-        warnings.push(format!("{OTHER_SCHEDULE}; {OTHER_SCHEDULE_REMEDY}"));
+    let removal = review
+        .removed(&before, &absences, first_omitted)
+        .filter(|_| check_understood(&patterns).is_ok());
+    if let Some(removal) = &removal {
+        warnings.push(format!(
+            "{removal}; another schedule belongs in another contact"
+        ));
     }
 
-    let mut sources = BTreeSet::from([(desk.id, desk.tlp)]);
+    let mut stated = stated.to_vec();
+    if let Some(forgotten) = stated.get(ABSENCES_MAX) {
+        warnings.push(format!(
+            "imports into other contacts know only the first {ABSENCES_MAX} absences; import this rota again before {} UTC",
+            minutes(forgotten.from)
+        ));
+        stated.truncate(ABSENCES_MAX);
+    }
+    let note = AbsenceNote::after(notes.get(&desk.id), desk.id, stated, now);
+
+    let mut sources = BTreeSet::from_iter(updated.iter().map(|holder| (holder.id, holder.tlp)));
     for staffed in before.iter().chain(&after) {
         sources.extend([staffed.desk, staffed.person].map(|contact| (contact.id, contact.tlp)));
     }
@@ -245,16 +268,60 @@ fn plan(
         shifts: named.collect(),
         gaps: gaps(own.map(|it| it.shift), now),
         patterns,
-        other_schedule,
+        other_schedule: removal.is_some(),
         warnings,
         ignored_columns,
     };
     Ok(Planned {
         rota,
-        shifts,
-        remove,
+        changes,
+        note,
+        removal,
         sources,
     })
+}
+
+/// Returns the current and future absences that the last imports into the active ones of `contacts` have stated.
+fn remembered<'a>(
+    contacts: impl Iterator<Item = &'a ContactView>,
+    notes: &BTreeMap<RecordId, AbsenceNote>,
+    now: WallMs,
+) -> Vec<(Absence, Origin)> {
+    let mut absences = Vec::new();
+    for contact in contacts.filter(|contact| contact.status == ContactStatus::Active) {
+        if let Some(note) = notes.get(&contact.id) {
+            let origin = Origin::Contact(contact.name.as_str().into());
+            let coming = note.absences.iter().filter(|absence| absence.to > now);
+            absences.extend(coming.map(|absence| (*absence, origin.clone())));
+        }
+    }
+
+    absences
+}
+
+/// Returns the shifts that remain of another contact, or `None` if the `absences` do not affect it.
+fn without_absences(
+    holder: &ContactView,
+    absences: &Absences,
+    now: WallMs,
+    warnings: &mut Vec<String>,
+) -> Option<Vec<Shift>> {
+    if holder.status != ContactStatus::Active {
+        return None;
+    }
+
+    let mut shifts = cuts::cut(holder, holder.shifts.iter(), absences, now, warnings);
+    if holder
+        .shifts
+        .iter()
+        .filter(|shift| shift.to > now)
+        .eq(&shifts)
+    {
+        return None;
+    }
+
+    cuts::fit(holder, &mut shifts, warnings);
+    Some(shifts)
 }
 
 /// Reads the events of a file for the contact `desk`, whose other `people` are given by name.

@@ -130,8 +130,6 @@ pub struct Title {
     pub unknown_words: Vec<String>,
     /// Whether the title has the form of a known scheduler, in which the unknown words are the name of the schedule.
     pub names_schedule: bool,
-    /// Whether the title names no single contact, but has a word that resembles a part of a contact's name.
-    pub resembles_name: bool,
 }
 
 /// The names and e-mail addresses of the contacts of a roster.
@@ -148,23 +146,20 @@ pub struct Names {
 }
 
 impl Event {
-    /// Returns whether the event, which has `title`, could say that somebody is away: by its mark, by a known word,
-    /// or by its length.
+    /// Returns whether the event could say that somebody is away: by its mark, by a known word, or by its length.
+    ///
+    /// Being shown as free does not rule that out, because calendars show every all-day event so by default.
     #[must_use]
-    pub fn may_be_absence(&self, title: &Title) -> bool {
+    pub fn may_be_absence(&self) -> bool {
         let text = normalised(&format!("{} {}", self.title, self.categories));
         let words = lower_case(&text).replace('-', " ");
         if has_any(&words, CANCELLATION_WORDS) {
             return false;
         }
 
-        if self.is_out_of_office || has_any(&words, ABSENCE_WORDS) {
-            return true;
-        }
-
-        // Calendars show every all-day event as free by default, so that mark alone does not rule out a person's leave.
-        let may_concern_person = !self.is_free || title.resembles_name;
-        may_concern_person && self.from.plus(WORKING_DAY_MS) <= self.to
+        self.is_out_of_office
+            || has_any(&words, ABSENCE_WORDS)
+            || self.from.plus(WORKING_DAY_MS) <= self.to
     }
 }
 
@@ -262,18 +257,7 @@ impl Names {
             level,
             unknown_words: self.unknown_words(&rest),
             names_schedule: is_from_scheduler && self.unknown_words(&categories).is_empty(),
-            resembles_name: person.is_err() && self.resembles_name(&event.title),
         }
-    }
-
-    /// Returns whether a word of `title` could be a misspelt or shortened part of a contact's name.
-    fn resembles_name(&self, title: &str) -> bool {
-        let title = lower_case(title);
-        self.people.iter().any(|(name, _)| {
-            // The domain of an address names nobody.
-            let name = name.split('@').next().unwrap_or_default();
-            words_of(name).any(|part| words_of(&title).any(|word| resembles(word, part)))
-        })
     }
 
     /// Returns `title` with [`PERSON`] in place of each name, and the contacts that have those names.
@@ -352,24 +336,6 @@ fn is_same_person(written: &[String], name: &[String]) -> bool {
             || PATRONYMICS.iter().any(|end| word.ends_with(end))
     };
     shared > 1 && shared == written.len().min(name.len()) && written.iter().all(is_explained)
-}
-
-/// Returns the words of `text` that have several letters.
-fn words_of(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split(|c: char| !c.is_alphabetic());
-    words.filter(|word| word.chars().nth(1).is_some())
-}
-
-/// Returns whether `word` is `name` with at most one typing error in four letters, or three or more of its first letters.
-fn resembles(word: &str, name: &str) -> bool {
-    let (word_length, name_length) = (word.chars().count(), name.chars().count());
-    if word_length >= 3 && name.starts_with(word) {
-        return true;
-    }
-
-    let errors_max = name_length / 4;
-    word_length.abs_diff(name_length) <= errors_max
-        && strsim::osa_distance(word, name) <= errors_max
 }
 
 /// Returns the shift that `event` gives to `person`. `words` are its title and categories, without the name.
@@ -499,7 +465,6 @@ mod tests {
             title: title.into(),
             categories: "".into(),
             is_out_of_office: false,
-            is_free: false,
             line: 1,
         }
     }

@@ -9,7 +9,7 @@ use calcard::icalendar::{
 };
 use jiff::tz::TimeZone;
 
-use super::value_of;
+use super::properties::value_of;
 
 pub(super) struct Zones<'a> {
     /// The zones that the file defines. The value is `None` if the rules are not supported.

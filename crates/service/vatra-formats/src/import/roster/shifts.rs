@@ -491,7 +491,6 @@ impl RowReader<'_> {
                 title: duty.title(name).into(),
                 categories: "".into(),
                 is_out_of_office: false,
-                is_free: false,
                 line: row.number,
             });
         }

@@ -31,12 +31,13 @@ struct Series<'a> {
 
 impl<'a> Titles<'a> {
     /// Reads the titles of `events`, which are in order and from the calendar with the name `calendar`. `meanings` says
-    /// what some of their patterns mean.
+    /// what some of their patterns mean. `other_shifts` are the starts and ends of the shifts that are not in the file.
     pub(super) fn read(
         events: &'a [Event],
         calendar: &str,
         names: &Names,
         meanings: &BTreeMap<String, TitleMeaning>,
+        other_shifts: &[(WallMs, WallMs)],
     ) -> Titles<'a> {
         let mut titles = Titles {
             occurrences: Vec::new(),
@@ -57,7 +58,7 @@ impl<'a> Titles<'a> {
             titles.occurrences.push(event);
         }
 
-        titles.find_hidden_absences();
+        titles.find_hidden_absences(other_shifts);
         let schedule = titles.words_of_every_shift();
         let meanings = BTreeMap::from_iter(
             meanings
@@ -84,17 +85,21 @@ impl<'a> Titles<'a> {
     }
 
     /// Marks the series that name no single contact, and may be an absence during a shift.
-    fn find_hidden_absences(&mut self) {
-        // The start of each shift, with the latest end of all shifts up to it.
-        let mut shifts: Vec<(WallMs, WallMs)> = Vec::new();
+    fn find_hidden_absences(&mut self, other_shifts: &[(WallMs, WallMs)]) {
+        let mut shifts = other_shifts.to_vec();
         for event in &self.occurrences {
             let title = &self.series[&(event.line, &*event.title)].title;
             if title.shift.is_ok() || title.shift == Err(NoShift::Ambiguous) {
-                let end = shifts
-                    .last()
-                    .map_or(event.to, |(_, end)| event.to.max(*end));
-                shifts.push((event.from, end));
+                shifts.push((event.from, event.to));
             }
+        }
+
+        // Give each start the latest end of all shifts up to it.
+        shifts.sort();
+        let mut latest = WallMs(0);
+        for (_, end) in &mut shifts {
+            latest = latest.max(*end);
+            *end = latest;
         }
 
         for &event in &self.occurrences {
@@ -105,7 +110,7 @@ impl<'a> Titles<'a> {
                 && series.title.person.is_none()
                 && is_during_shift
             {
-                series.may_hide_absence |= event.may_be_absence(&series.title);
+                series.may_hide_absence |= event.may_be_absence();
             }
         }
     }

@@ -3,14 +3,15 @@
 //! Pages go to the people on the shifts of all our contacts, so these checks also see the shifts that were entered by
 //! hand, and the schedules of other contacts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::contact_elements::Shift;
 use vatra_schema::enums::ShiftDuty;
 
+use super::absences::Absences;
 use super::minutes;
-use super::turns::Absences;
 use crate::desk::roster::{Staffed, gaps};
 
 /// Maximum number of periods that are listed for one kind of warning. The others are counted.
@@ -21,7 +22,7 @@ pub(super) struct Review<'a> {
     desk: RecordId,
     /// The shifts from the file, in order.
     imported: Vec<&'a Staffed<'a>>,
-    /// The shifts that the import does not change.
+    /// The shifts that are not from the file.
     others: Vec<&'a Staffed<'a>>,
     now: WallMs,
 }
@@ -39,10 +40,11 @@ impl<'a> Review<'a> {
         }
     }
 
-    /// Warns about those of the `stored` shifts whose person or desk is no longer a valid contact when they start.
+    /// Warns about those of the `stored` imported shifts whose person or desk is no longer a valid contact when they start.
     pub(super) fn unstaffed(&self, stored: &[Shift]) -> Vec<String> {
         let unstaffed = stored
             .iter()
+            .filter(|shift| shift.id.starts_with(ID_PREFIX))
             .filter(|shift| self.imported.iter().all(|it| it.shift.id != shift.id));
 
         listed(unstaffed, "shifts cover nothing", |shift| {
@@ -51,28 +53,6 @@ impl<'a> Review<'a> {
                 period(shift.from, shift.to)
             )
         })
-    }
-
-    /// Warns about the shifts of absent people that the import cannot cancel, because they are not in the file.
-    pub(super) fn absent_elsewhere(&self, absences: &Absences) -> Vec<String> {
-        let conflicts = self.others.iter().filter_map(|it| {
-            let absence = absences.first_during(it.person.id, it.shift.from, it.shift.to)?;
-            Some((it, absence))
-        });
-
-        listed(
-            conflicts,
-            "shifts have an absent person",
-            |(it, absence)| {
-                format!(
-                    "line {}: {} is absent, but keeps a shift of the contact \"{}\" {}, which is not from this file; change that shift",
-                    absence.line,
-                    it.person.name,
-                    it.desk.name,
-                    period(it.shift.from, it.shift.to)
-                )
-            },
-        )
     }
 
     /// Warns about the times at which an imported primary is not the only one.
@@ -125,78 +105,16 @@ impl<'a> Review<'a> {
         })
     }
 
-    /// Returns whether the previous import, whose shifts are among `before`, has a duty that the file does not continue.
+    /// Describes the duties that the previous import, whose shifts are among `before`, gave to somebody, and that this one
+    /// takes away although no absence says so. Nothing in a file tells such an edit from another schedule.
     ///
     /// `first_omitted` is the start of the first shift of the file for which the contact has no room.
-    pub(super) fn is_other_schedule(
+    pub(super) fn removed(
         &self,
         before: &[Staffed<'_>],
         absences: &Absences,
         first_omitted: Option<WallMs>,
-    ) -> bool {
-        let mut by_duty = BTreeMap::<_, Vec<_>>::new();
-        for old in before {
-            if old.desk.id == self.desk && old.is_imported() {
-                by_duty.entry(old.duty()).or_default().push(old);
-            }
-        }
-
-        by_duty.values().any(|remaining| {
-            !self.continues(remaining, absences)
-                || self.uncovers_half(remaining, absences, first_omitted)
-        })
-    }
-
-    /// Returns whether the file is a later version of the `remaining` shifts of one duty.
-    ///
-    /// Such a version repeats some of them, cancels them by an absence, or hands the only one to somebody else. The
-    /// schedule of other people, of another duty or of another month does none of that.
-    fn continues(&self, remaining: &[&Staffed<'_>], absences: &Absences) -> bool {
-        let may_be_handover = remaining.len() == 1;
-
-        remaining.iter().any(|old| {
-            let Shift { from, to, .. } = *old.shift;
-            let mut simultaneous = self.imported.iter().filter(|new| {
-                new.duty() == old.duty() && new.shift.from < to && from < new.shift.to
-            });
-
-            simultaneous.any(|new| may_be_handover || new.person.id == old.person.id)
-                || absences.first_during(old.person.id, from, to).is_some()
-        })
-    }
-
-    /// Returns whether half of the time of the `remaining` shifts of one duty would have nobody, without an absence that
-    /// explains it. The next month's schedule does that, although it may repeat the last night of this month.
-    ///
-    /// A smaller loss is an edit. Refusing it would keep the deleted shift of somebody who is away.
-    fn uncovers_half(
-        &self,
-        remaining: &[&Staffed<'_>],
-        absences: &Absences,
-        first_omitted: Option<WallMs>,
-    ) -> bool {
-        let mut total_ms = 0;
-        let mut lost_ms = 0;
-        for old in remaining {
-            let start = old.shift.from.max(self.now);
-            let end = old.shift.to.min(first_omitted.unwrap_or(old.shift.to));
-            total_ms += end.0.saturating_sub(start.0);
-
-            let all = self.imported.iter().chain(&self.others);
-            let same_duty = all.filter(|new| new.duty() == old.duty());
-            for gap in gaps(same_duty.map(|new| new.shift), start) {
-                let to = gap.to.unwrap_or(end).min(end);
-                if gap.from < to && absences.first_during(old.person.id, gap.from, to).is_none() {
-                    lost_ms += to.0 - gap.from.0;
-                }
-            }
-        }
-
-        lost_ms > 0 && lost_ms >= total_ms / 2
-    }
-
-    /// Warns if the previous import, whose shifts are among `before`, gave somebody a duty that this one takes away.
-    pub(super) fn removed(&self, before: &[Staffed<'_>]) -> Option<String> {
+    ) -> Option<String> {
         let mut removed = Vec::new();
         for old in before {
             if old.desk.id != self.desk || !old.is_imported() {
@@ -207,11 +125,14 @@ impl<'a> Review<'a> {
                 .imported
                 .iter()
                 .filter(|new| new.person.id == old.person.id && new.duty() == old.duty());
+            let end = old.shift.to.min(first_omitted.unwrap_or(old.shift.to));
             let lost = gaps(same.map(|new| new.shift), old.shift.from.max(self.now));
-            if let Some(lost) = lost.first()
-                && lost.from < old.shift.to
-            {
-                removed.push((lost.from, old.person.name.as_str()));
+
+            let mut unexplained = lost.into_iter().flat_map(|gap| {
+                absences.presence(old.person.id, gap.from, gap.to.unwrap_or(end).min(end))
+            });
+            if let Some((from, _)) = unexplained.next() {
+                removed.push((from, old.person.name.as_str()));
             }
         }
 

@@ -2,7 +2,9 @@
 
 use serde_json::json;
 use vatra_api_types::TitleReading;
+use vatra_schema::draft::SetPatch;
 use vatra_schema::enums::ShiftDuty;
+use vatra_schema::fields::ELEMENTS_MAX;
 
 use super::*;
 
@@ -14,14 +16,18 @@ const DESK: usize = 0;
 const SECOND_DESK: usize = 1;
 const OLENA: usize = 2;
 
-/// The contacts, and the name of the calendars that are imported.
-struct Team(Vec<Arc<ContactView>>, &'static str);
+/// The contacts, the name of the calendars that are imported, and the notes.
+struct Team(
+    Vec<Arc<ContactView>>,
+    &'static str,
+    BTreeMap<RecordId, AbsenceNote>,
+);
 
 impl Team {
     fn new() -> Team {
         let names = ["Desk", "Second line", "Olena", "Taras"];
         let contacts = (1..).zip(names).map(|(number, name)| contact(number, name));
-        Team(contacts.map(Arc::new).collect(), "Rota")
+        Team(contacts.map(Arc::new).collect(), "Rota", BTreeMap::new())
     }
 
     /// Imports events into a contact. Each is given as its title, and its start and end in hours.
@@ -29,7 +35,7 @@ impl Team {
         &mut self,
         holder: usize,
         events: impl IntoIterator<Item = (&'a str, u64, u64)>,
-    ) -> Rota {
+    ) -> Planned {
         self.import_with(holder, events, &[])
     }
 
@@ -39,7 +45,7 @@ impl Team {
         holder: usize,
         events: impl IntoIterator<Item = (&'a str, u64, u64)>,
         meanings: &[(&str, TitleMeaning)],
-    ) -> Rota {
+    ) -> Planned {
         let time = |hours| WallMs(hours * HOUR_MS).to_string()[..19].replace(['-', ':'], "");
         let mut text = "BEGIN:VCALENDAR\n".to_owned();
         for (title, from, to) in events {
@@ -55,9 +61,59 @@ impl Team {
         let meanings = meanings
             .iter()
             .map(|(pattern, meaning)| ((*pattern).to_owned(), *meaning));
-        let planned = plan(&upload, &meanings.collect(), &self.0[holder], &self.0, NOW).unwrap();
-        Arc::make_mut(&mut self.0[holder]).shifts = planned.shifts;
-        planned.rota
+        let planned = plan(
+            &upload,
+            &meanings.collect(),
+            &self.0[holder],
+            &self.0,
+            &self.2,
+            NOW,
+        )
+        .unwrap();
+        for (changed, shifts) in &planned.changes {
+            for patch in cuts::patches(changed, shifts) {
+                patch.check().unwrap();
+                let SetPatch::Change { add, remove } = patch.shifts else {
+                    panic!("a patch must not replace concurrent additions");
+                };
+                assert!(add.len() + remove.len() <= ELEMENTS_MAX);
+
+                let contact = self.0.iter_mut().find(|it| it.id == changed.id).unwrap();
+                let stored = &mut Arc::make_mut(contact).shifts;
+                stored.retain(|old| {
+                    !remove.contains(&old.id) && add.iter().all(|new| new.id != old.id)
+                });
+                stored.extend(add);
+            }
+        }
+        if let Some(note) = &planned.note {
+            note.draft(self.0[holder].owner).check().unwrap();
+            self.2.insert(self.0[holder].id, note.clone());
+        }
+        planned
+    }
+
+    /// Returns the hours of Olena's shifts that a contact holds, in order.
+    fn stored_hours(&self, holder: usize) -> Vec<(u64, u64)> {
+        let shifts = self.0[holder].shifts.iter();
+        let own = shifts.filter(|shift| shift.person == self.0[OLENA].id.to_string());
+        let mut hours =
+            Vec::from_iter(own.map(|shift| (shift.from.0 / HOUR_MS, shift.to.0 / HOUR_MS)));
+        hours.sort_unstable();
+        hours
+    }
+
+    /// Enters a shift of Olena by hand.
+    fn enter(&mut self, holder: usize, from: u64, to: u64) {
+        let shift = Shift {
+            id: format!("swap-{from}"),
+            person: self.0[OLENA].id.to_string(),
+            from: WallMs(from * HOUR_MS),
+            to: WallMs(to * HOUR_MS),
+            duty: None,
+            note: None,
+        };
+        Arc::make_mut(&mut self.0[holder]).shifts.push(shift);
     }
 }
 
@@ -70,7 +126,7 @@ fn contact(number: u8, name: &str) -> ContactView {
     serde_json::from_value(view).unwrap()
 }
 
-fn import<'a>(events: impl IntoIterator<Item = (&'a str, u64, u64)>) -> Rota {
+fn import<'a>(events: impl IntoIterator<Item = (&'a str, u64, u64)>) -> Planned {
     Team::new().import(DESK, events)
 }
 
@@ -91,24 +147,29 @@ fn shift_of_unknown_duty_is_no_cover() {
     assert_eq!(on_call(&team), (0, true));
 }
 
-fn hours_of(rota: &Rota, person: &str) -> Vec<(u64, u64)> {
-    let own = rota.shifts.iter().filter(|shift| shift.person == person);
+fn hours_of(planned: &Planned, person: &str) -> Vec<(u64, u64)> {
+    let own = planned
+        .rota
+        .shifts
+        .iter()
+        .filter(|shift| shift.person == person);
     own.map(|shift| (shift.from.0 / HOUR_MS, shift.to.0 / HOUR_MS))
         .collect()
 }
 
 /// Asserts that there is one warning for each of `expected`, and that it contains that text.
 #[track_caller]
-fn assert_warnings(rota: &Rota, expected: &[&str]) {
-    assert_eq!(rota.warnings.len(), expected.len(), "{:#?}", rota.warnings);
-    for (warning, expected) in rota.warnings.iter().zip(expected) {
+fn assert_warnings(planned: &Planned, expected: &[&str]) {
+    let warnings = &planned.rota.warnings;
+    assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
+    for (warning, expected) in warnings.iter().zip(expected) {
         assert!(warning.contains(expected), "{warning}");
     }
 }
 
 #[test]
 fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
-    let rota = import([
+    let planned = import([
         ("Olena", 0, 20),
         ("Taras", 20, 40),
         ("Olena (Time Off)", 40, 50),
@@ -118,7 +179,8 @@ fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
         ("Ivan", 20, 22),
     ]);
 
-    let patterns = rota
+    let patterns = planned
+        .rota
         .patterns
         .iter()
         .map(|it| (it.pattern.as_str(), it.read_as, it.understood, it.events));
@@ -133,7 +195,7 @@ fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
         ]
     );
     assert_warnings(
-        &rota,
+        &planned,
         &[
             r#"line 12: "Olena (Time Off)" has "time off", which is not understood"#,
             r#""Ivan" names no active contact"#,
@@ -143,10 +205,10 @@ fn each_pattern_is_listed_once_and_one_that_is_not_understood_warns() {
 
 #[test]
 fn name_of_a_schedule_is_understood_only_if_every_shift_has_it() {
-    let pagerduty = || Team(Team::new().0, "On Call Schedule for SOC");
+    let pagerduty = || Team(Team::new().0, "On Call Schedule for SOC", BTreeMap::new());
     let shift = ("On Call - Olena - SOC", 0, 20);
-    let rota = pagerduty().import(DESK, [shift, ("On Call - Taras - SOC", 20, 40)]);
-    assert_warnings(&rota, &[]);
+    let planned = pagerduty().import(DESK, [shift, ("On Call - Taras - SOC", 20, 40)]);
+    assert_warnings(&planned, &[]);
 
     let meanings = [("On Call - NAME - SOC", TitleMeaning::Primary)];
     for other in [
@@ -155,9 +217,9 @@ fn name_of_a_schedule_is_understood_only_if_every_shift_has_it() {
         "On Call - Taras - secondary urlop",
         "urlop primary shift: Taras",
     ] {
-        let rota = pagerduty().import_with(DESK, [shift, (other, 20, 40)], &meanings);
-        assert_eq!(hours_of(&rota, "Taras"), [], "{other}");
-        assert!(check_storable(&rota, true).is_err(), "{other}");
+        let planned = pagerduty().import_with(DESK, [shift, (other, 20, 40)], &meanings);
+        assert_eq!(hours_of(&planned, "Taras"), [], "{other}");
+        assert!(planned.check_storable(true).is_err(), "{other}");
     }
 }
 
@@ -171,9 +233,9 @@ fn title_that_a_person_has_written_names_no_schedule() {
     ];
 
     for events in calendars {
-        let rota = import(events.iter().copied());
-        assert_eq!(hours_of(&rota, "Olena"), [], "{events:?}");
-        assert_eq!(check_storable(&rota, true).unwrap_err().field, "titles");
+        let planned = import(events.iter().copied());
+        assert_eq!(hours_of(&planned, "Olena"), [], "{events:?}");
+        assert_eq!(planned.check_storable(true).unwrap_err().field, "titles");
     }
 }
 
@@ -186,42 +248,47 @@ fn possible_absence_without_one_name_stops_the_import_until_it_is_ignored() {
         ("Olena and Taras vacation", 1),
         ("Urlop\nX-MICROSOFT-CDO-BUSYSTATUS:OOF", 1),
         ("Olna - urlop\nTRANSP:TRANSPARENT", 24),
+        ("Lenka\nTRANSP:TRANSPARENT", 24),
+        ("Lyolya - urlop\nX-MICROSOFT-CDO-BUSYSTATUS:FREE", 24),
         ("Olena / Taras - urlop\nTRANSP:TRANSPARENT", 24),
         ("Vacation\nTRANSP:TRANSPARENT", 24),
         ("Urlop\nTRANSP:OPAQUE", 24),
     ] {
         let events = [shift, (title, 20, 20 + hours)];
-        let rota = import(events);
-        assert_eq!(check_storable(&rota, true).unwrap_err().field, "titles");
-        assert_warnings(&rota, &["could be an absence"]);
+        let planned = import(events);
+        assert_eq!(planned.check_storable(true).unwrap_err().field, "titles");
+        assert_warnings(&planned, &["could be an absence"]);
 
         // Nothing says whose absence it is, so that meaning does not suffice.
         for (meaning, is_stored) in [(TitleMeaning::Absence, false), (TitleMeaning::Ignore, true)] {
-            let meanings = [(rota.patterns[1].pattern.as_str(), meaning)];
-            let rota = Team::new().import_with(DESK, events, &meanings);
-            assert_eq!(check_storable(&rota, false).is_ok(), is_stored, "{title}");
+            let meanings = [(planned.rota.patterns[1].pattern.as_str(), meaning)];
+            let planned = Team::new().import_with(DESK, events, &meanings);
+            assert_eq!(planned.check_storable(false).is_ok(), is_stored, "{title}");
         }
     }
 
-    // A meeting, a reminder, a cancelled event and a time without a shift put nobody on leave on duty.
+    // A meeting, a cancelled event and a time without a shift put nobody on leave on duty.
     for event in [
         ("Szkolenie", 20, 22),
-        ("Independence Day\nTRANSP:TRANSPARENT", 24, 48),
-        ("Patch Tuesday\nX-MICROSOFT-CDO-BUSYSTATUS:FREE", 24, 48),
         ("Canceled: Olna vacation", 20, 60),
         ("Ivan", 100, 200),
     ] {
-        check_storable(&import([shift, event]), false).unwrap();
+        import([shift, event]).check_storable(false).unwrap();
     }
 }
 
 #[test]
 fn event_in_an_own_calendar_needs_no_name_once_it_has_a_meaning() {
     let events = [("Olena", 0, 100), ("Urlop", 20, 60)];
-    assert!(check_storable(&Team::new().import(OLENA, events), true).is_err());
+    assert!(
+        Team::new()
+            .import(OLENA, events)
+            .check_storable(true)
+            .is_err()
+    );
 
-    let rota = Team::new().import_with(OLENA, events, &[("Urlop", TitleMeaning::Absence)]);
-    assert_eq!(hours_of(&rota, "Olena"), [(0, 20), (60, 100)]);
+    let planned = Team::new().import_with(OLENA, events, &[("Urlop", TitleMeaning::Absence)]);
+    assert_eq!(hours_of(&planned, "Olena"), [(0, 20), (60, 100)]);
 }
 
 #[test]
@@ -233,10 +300,10 @@ fn title_that_is_not_understood_has_no_effect_and_stops_the_import() {
         "Taras not on vacation",
         "Olena (holiday cover)",
     ] {
-        let rota = import([("Taras", 0, 100), (title, 0, 100)]);
-        assert_eq!(hours_of(&rota, "Olena"), [], "{title}");
-        assert_eq!(hours_of(&rota, "Taras"), [(0, 100)], "{title}");
-        assert_eq!(check_storable(&rota, true).unwrap_err().field, "titles");
+        let planned = import([("Taras", 0, 100), (title, 0, 100)]);
+        assert_eq!(hours_of(&planned, "Olena"), [], "{title}");
+        assert_eq!(hours_of(&planned, "Taras"), [(0, 100)], "{title}");
+        assert_eq!(planned.check_storable(true).unwrap_err().field, "titles");
     }
 }
 
@@ -258,16 +325,16 @@ fn meaning_of_a_pattern_applies_to_all_its_events_unless_they_are_out_of_office(
         ("NAME - not in this file", TitleMeaning::Primary),
     ];
 
-    let rota = Team::new().import_with(DESK, events, &meanings);
-    check_storable(&rota, false).unwrap();
-    assert_eq!(hours_of(&rota, "Olena"), [(0, 20), (40, 100)]);
-    assert_eq!(hours_of(&rota, "Taras"), [(20, 40), (100, 150)]);
-    assert_eq!(rota.shifts[1].duty, Some(ShiftDuty::Backup));
+    let planned = Team::new().import_with(DESK, events, &meanings);
+    planned.check_storable(false).unwrap();
+    assert_eq!(hours_of(&planned, "Olena"), [(0, 20), (40, 100)]);
+    assert_eq!(hours_of(&planned, "Taras"), [(20, 40), (100, 150)]);
+    assert_eq!(planned.rota.shifts[1].duty, Some(ShiftDuty::Backup));
 }
 
 #[test]
 fn absence_cancels_the_shifts_of_its_person_while_it_lasts() {
-    let rota = import([
+    let planned = import([
         ("Olena", 0, 100),
         ("Olena sick", 5, 20),
         ("Olena vacation", 40, 60),
@@ -277,10 +344,10 @@ fn absence_cancels_the_shifts_of_its_person_while_it_lasts() {
         ("Backup: Taras", 0, 100),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(20, 40), (60, 100)]);
-    assert_eq!(hours_of(&rota, "Taras"), [(0, 100)]);
+    assert_eq!(hours_of(&planned, "Olena"), [(20, 40), (60, 100)]);
+    assert_eq!(hours_of(&planned, "Taras"), [(0, 100)]);
     assert_warnings(
-        &rota,
+        &planned,
         &[
             r#"line 7: "Olena sick" cancels"#,
             r#"line 12: "Olena vacation" cancels"#,
@@ -292,88 +359,173 @@ fn absence_cancels_the_shifts_of_its_person_while_it_lasts() {
 
 #[test]
 fn warning_names_the_one_of_two_overlapping_absences_that_cancels() {
-    let rota = import([
+    let planned = import([
         ("Olena", 50, 100),
         ("Olena day off", 20, 40),
         ("Olena vacation", 30, 60),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(60, 100)]);
-    assert_warnings(&rota, &[r#""Olena vacation" cancels"#, "no primary"]);
+    assert_eq!(hours_of(&planned, "Olena"), [(60, 100)]);
+    assert_warnings(&planned, &[r#""Olena vacation" cancels"#, "no primary"]);
 }
 
 #[test]
 fn out_of_office_mark_cancels_an_overlapping_shift() {
-    let rota = import([
+    let planned = import([
         ("Olena", 0, 100),
         (OUT_OF_OFFICE, 20, 40),
         ("Taras", 20, 40),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(0, 20), (40, 100)]);
-    assert_eq!(rota.patterns[1].read_as, TitleReading::OutOfOffice);
-    assert_warnings(&rota, &[r#""Olena - urlop" cancels"#]);
+    assert_eq!(hours_of(&planned, "Olena"), [(0, 20), (40, 100)]);
+    assert_eq!(planned.rota.patterns[1].read_as, TitleReading::OutOfOffice);
+    assert_warnings(&planned, &[r#""Olena - urlop" cancels"#]);
 }
 
 #[test]
-fn absence_during_a_shift_of_another_schedule_is_reported() {
+fn absence_cancels_shifts_by_hand_and_those_of_other_contacts() {
     let mut team = Team::new();
     team.import(SECOND_DESK, [("Backup: Olena", 0, 100)]);
+    team.enter(DESK, 12, 25);
+    team.enter(DESK, 30, 35);
+    team.enter(OLENA, 38, 60);
 
-    let rota = team.import(DESK, [("Taras", 0, 100), (OUT_OF_OFFICE, 20, 40)]);
+    let events = [("Taras", 0, 100), (OUT_OF_OFFICE, 20, 40)];
+    let planned = team.import(DESK, events);
+    planned.check_storable(false).unwrap();
+    let cancels =
+        |name: &str| format!("also cancels this person's shifts of the contact \"{name}\"");
     assert_warnings(
-        &rota,
-        &[r#"Olena is absent, but keeps a shift of the contact "Second line""#],
+        &planned,
+        &[
+            &cancels("Desk"),
+            &cancels("Second line"),
+            &cancels("Olena"),
+            "overlap",
+        ],
+    );
+
+    assert_eq!(team.stored_hours(DESK), [(12, 20)]);
+    assert_eq!(team.stored_hours(SECOND_DESK), [(0, 20), (40, 100)]);
+    assert_eq!(team.stored_hours(OLENA), [(40, 60)]);
+
+    let again = team.import(DESK, events);
+    assert!(again.changes.len() == 1 && again.note.is_none());
+}
+
+#[test]
+fn absence_applies_to_later_imports_into_other_contacts_until_it_is_withdrawn() {
+    let mut team = Team::new();
+    let shifts = [("Olena", 0, 100)];
+    team.import(DESK, shifts);
+    team.import(SECOND_DESK, [("Olena vacation", 20, 40)]);
+
+    let planned = team.import(DESK, shifts);
+    planned.check_storable(false).unwrap();
+    assert_warnings(
+        &planned,
+        &[
+            r#"the rota of the contact "Second line" cancels"#,
+            "no primary",
+        ],
+    );
+    assert_eq!(team.stored_hours(DESK), [(0, 20), (40, 100)]);
+
+    team.import(SECOND_DESK, [("Taras vacation", 20, 40)]);
+    team.import(DESK, shifts);
+    assert_eq!(team.stored_hours(DESK), [(0, 100)]);
+}
+
+#[test]
+fn absence_that_splits_a_shift_of_a_full_contact_displaces_its_last_one() {
+    let mut team = Team::new();
+    team.import(
+        SECOND_DESK,
+        (1..=200).map(|day| ("Olena", day * 10, day * 10 + 10)),
+    );
+
+    let planned = team.import(DESK, [("Olena sick", 22, 24)]);
+    assert!(planned.rota.warnings[1].contains(r#"import the rota of "Second line" again"#));
+
+    let hours = team.stored_hours(SECOND_DESK);
+    assert_eq!(hours[..3], [(10, 20), (20, 22), (24, 30)]);
+    assert_eq!(
+        (hours.len(), hours.last()),
+        (ELEMENTS_MAX, Some(&(1990, 2000)))
     );
 }
 
 #[test]
-fn ambiguous_event_is_reported_and_cancels_no_shift() {
-    let rota = import([("Olena", 0, 100), ("Olena (holiday cover)", 20, 140)]);
+fn remembered_absences_are_bounded() {
+    for count in [ABSENCES_MAX, ABSENCES_MAX + 1] {
+        let planned =
+            import((1..=count as u64).map(|day| ("Olena day off", day * 20, day * 20 + 5)));
+        assert_eq!(planned.note.unwrap().absences.len(), ABSENCES_MAX);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(0, 100)]);
+        let mut warnings = planned.rota.warnings.iter();
+        assert_eq!(
+            warnings.any(|it| it.contains("only the first")),
+            count > ABSENCES_MAX
+        );
+    }
+}
+
+#[test]
+fn possible_absence_during_a_shift_that_is_not_in_the_file_stops_the_import() {
+    let mut team = Team::new();
+    team.enter(SECOND_DESK, 100, 200);
+
+    let planned = team.import(DESK, [("Taras", 0, 100), ("Lena - urlop", 120, 160)]);
+    assert_eq!(planned.check_storable(true).unwrap_err().field, "titles");
+}
+
+#[test]
+fn ambiguous_event_is_reported_and_cancels_no_shift() {
+    let planned = import([("Olena", 0, 100), ("Olena (holiday cover)", 20, 140)]);
+
+    assert_eq!(hours_of(&planned, "Olena"), [(0, 100)]);
     assert_warnings(
-        &rota,
+        &planned,
         &[r#"line 7: "Olena (holiday cover)" could be a shift or an absence; say"#],
     );
 }
 
 #[test]
 fn cancelled_event_cancels_no_other_shift() {
-    let rota = import([
+    let planned = import([
         ("Olena", 0, 100),
         ("Canceled: Olena", 20, 40),
         ("Canceled: Olena vacation", 60, 80),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(0, 100)]);
+    assert_eq!(hours_of(&planned, "Olena"), [(0, 100)]);
 }
 
 #[test]
 fn higher_level_overrides_lower_ones_of_the_same_duty() {
-    let rota = import([
+    let planned = import([
         ("[L1] Olena", 0, 100),
         ("[L2] Taras", 5, 60),
         ("[L10] Olena", 30, 40),
         ("Backup: Taras", 50, 100),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(30, 40), (60, 100)]);
-    assert_eq!(hours_of(&rota, "Taras"), [(5, 30), (40, 60), (50, 100)]);
-    assert_eq!(rota.shifts[0].duty, Some(ShiftDuty::Primary));
-    assert_warnings(&rota, &[]);
+    assert_eq!(hours_of(&planned, "Olena"), [(30, 40), (60, 100)]);
+    assert_eq!(hours_of(&planned, "Taras"), [(5, 30), (40, 60), (50, 100)]);
+    assert_eq!(planned.rota.shifts[0].duty, Some(ShiftDuty::Primary));
+    assert_warnings(&planned, &[]);
 }
 
 #[test]
 fn absent_person_overrides_nobody() {
-    let rota = import([
+    let planned = import([
         ("[L1] Taras", 0, 100),
         ("[L2] Olena", 20, 60),
         (OUT_OF_OFFICE, 40, 80),
     ]);
 
-    assert_eq!(hours_of(&rota, "Olena"), [(20, 40)]);
-    assert_eq!(hours_of(&rota, "Taras"), [(0, 20), (40, 100)]);
+    assert_eq!(hours_of(&planned, "Olena"), [(20, 40)]);
+    assert_eq!(hours_of(&planned, "Taras"), [(0, 20), (40, 100)]);
 }
 
 #[test]
@@ -388,23 +540,23 @@ fn overlapping_primaries_are_reported_also_between_schedules() {
 
 #[test]
 fn backup_that_outlasts_the_primary_is_reported() {
-    let rota = import([("Olena", 0, 20), ("Backup: Taras", 0, 40)]);
+    let planned = import([("Olena", 0, 20), ("Backup: Taras", 0, 40)]);
     assert_warnings(
-        &rota,
+        &planned,
         &["no primary is on call from 1970-01-01 20:00 UTC on"],
     );
 }
 
 #[test]
 fn event_of_no_length_is_reported_and_ignored() {
-    let rota = import([
+    let planned = import([
         ("Olena", 0, 100),
         ("Taras", 20, 20),
         (OUT_OF_OFFICE, 30, 30),
     ]);
 
-    assert_eq!(rota.shifts.len(), 1);
-    assert_warnings(&rota, &[r#"line 7: "Taras" has no length"#, "no length"]);
+    assert_eq!(planned.rota.shifts.len(), 1);
+    assert_warnings(&planned, &[r#"line 7: "Taras" has no length"#, "no length"]);
 }
 
 #[test]
@@ -412,8 +564,8 @@ fn shift_of_an_expired_contact_is_reported() {
     let mut team = Team::new();
     Arc::make_mut(&mut team.0[OLENA]).valid_until = Some(WallMs(15 * HOUR_MS));
 
-    let rota = team.import(DESK, [("Taras", 0, 20), ("Olena", 20, 40)]);
-    assert_warnings(&rota, &["not a valid contact then"]);
+    let planned = team.import(DESK, [("Taras", 0, 20), ("Olena", 20, 40)]);
+    assert_warnings(&planned, &["not a valid contact then"]);
 }
 
 #[test]
@@ -430,53 +582,43 @@ fn second_schedule_does_not_remove_the_first_silently() {
 
     assert_warnings(
         &team.import(DESK, second),
-        &[
-            "no primary",
-            "removes or shortens 2 of its shifts (Olena)",
-            "another schedule",
-        ],
+        &["no primary", "removes or shortens 2 of its shifts (Olena)"],
     );
 }
 
 #[test]
-fn other_schedule_replaces_the_previous_import_only_on_request() {
-    let first = [
-        ("Olena", 0, 20),
-        ("Taras", 20, 40),
-        ("Backup: Taras", 0, 20),
-    ];
-    let cases: [(&[_], bool); 10] = [
-        // These share a shift of each duty with the first. Only the last keeps most of the time covered.
-        (&[("Olena", 0, 20), ("Backup: Taras", 0, 20)], true),
-        (&[("Taras", 39, 80), ("Backup: Taras", 0, 80)], true),
-        (&[("Taras", 20, 40), ("Backup: Taras", 0, 20)], false),
-        (&[("Backup: Taras", 0, 20)], true),
-        (&[("Olena", 0, 20), ("Taras", 20, 40)], true),
+fn shift_is_taken_from_its_person_only_on_request_or_by_an_absence() {
+    let first = [("Olena", 0, 20), ("Olena", 20, 40), ("Taras", 40, 60)];
+    let cases: [(&[_], bool); 8] = [
+        (&[("Olena", 10, 40), ("Taras", 40, 80)], false),
         (
             &[
-                ("Taras", 0, 20),
-                ("Olena", 20, 40),
+                ("Olena", 0, 40),
+                ("Taras", 40, 60),
                 ("Backup: Taras", 0, 20),
             ],
-            true,
+            false,
         ),
-        (&[("Olena", 40, 60), ("Backup: Taras", 40, 60)], true),
-        (&[("Olena", 0, 60), ("Backup: Taras", 0, 60)], false),
-        (&[("Taras", 0, 40), ("Backup: Olena", 0, 20)], false),
-        (&[("Olena", 0, 40), ("Taras sick", 0, 40)], false),
+        (&[("Olena", 0, 60), ("Taras sick", 30, 60)], false),
+        (&[("Olena", 0, 60), ("Taras sick", 30, 50)], true),
+        // A swap looks the same as another team's schedule that has one of these people.
+        (&[("Olena", 0, 60)], true),
+        (&[("Olena", 0, 40), ("Taras", 40, 59)], true),
+        (&[("Olena", 0, 40), ("Backup: Taras", 40, 60)], true),
+        (&[("Taras", 59, 100)], true),
     ];
 
     for (second, is_other) in cases {
         let mut team = Team::new();
         team.import(DESK, first);
 
-        let rota = team.import(DESK, second.iter().copied());
+        let planned = team.import(DESK, second.iter().copied());
         assert_eq!(
-            check_storable(&rota, false).is_err(),
+            planned.check_storable(false).is_err(),
             is_other,
             "{second:?}"
         );
-        check_storable(&rota, true).unwrap();
+        planned.check_storable(true).unwrap();
     }
 }
 
@@ -493,15 +635,15 @@ fn title_of_a_second_schedule_may_name_the_first_desk() {
 fn interruptions_give_a_bounded_number_of_shifts_and_warnings() {
     let days = |title| (2..300).map(move |day| (title, day * 10, day * 10 + 5));
 
-    let rota = import(days("Olena day off").chain([("Olena", 0, 4000)]));
-    assert_eq!(rota.shifts.len(), ELEMENTS_MAX);
-    let last = rota.warnings.last().unwrap();
+    let planned = import(days("Olena day off").chain([("Olena", 0, 4000)]));
+    assert_eq!(planned.rota.shifts.len(), ELEMENTS_MAX);
+    let last = planned.rota.warnings.last().unwrap();
     assert!(
         last.starts_with("in all, 199 periods have no primary"),
         "{last}"
     );
 
-    let rota = import(days("[L2] Taras").chain([("[L1] Olena", 0, 4000)]));
-    assert_eq!(rota.shifts.len(), ELEMENTS_MAX);
-    assert_warnings(&rota, &["a contact holds 200 shifts"]);
+    let planned = import(days("[L2] Taras").chain([("[L1] Olena", 0, 4000)]));
+    assert_eq!(planned.rota.shifts.len(), ELEMENTS_MAX);
+    assert_warnings(&planned, &["a contact holds 200 shifts"]);
 }

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_formats::import::icalendar::{Event, NoShift};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::enums::ShiftDuty;
 use vatra_schema::fields::ELEMENTS_MAX;
 
+use super::absences::{Absences, Origin};
 use super::minutes;
 use super::patterns::Titles;
 
@@ -22,46 +22,6 @@ pub(super) struct Turn {
     pub(super) duty: ShiftDuty,
     pub(super) person: RecordId,
     pub(super) to: WallMs,
-}
-
-/// The times at which each person is away. Those of one person are in order, and do not overlap.
-pub(super) struct Absences(BTreeMap<RecordId, Vec<Event>>);
-
-impl Absences {
-    pub(super) fn of(titles: &Titles<'_>) -> Absences {
-        let mut by_person = BTreeMap::<_, Vec<Event>>::new();
-        for (event, title) in titles.occurrences() {
-            let Err(NoShift::Absence(person)) = title.shift else {
-                continue;
-            };
-            let absences = by_person.entry(person).or_default();
-
-            // An overlap is trimmed instead of merged, so that a warning names the event that covers the time.
-            let from = absences
-                .last()
-                .map_or(event.from, |last| last.to.max(event.from));
-            if from < event.to {
-                absences.push(Event {
-                    from,
-                    ..event.clone()
-                });
-            }
-        }
-
-        Absences(by_person)
-    }
-
-    /// Returns the first absence of `person` that overlaps the period.
-    pub(super) fn first_during(
-        &self,
-        person: RecordId,
-        from: WallMs,
-        to: WallMs,
-    ) -> Option<&Event> {
-        let absences = self.0.get(&person)?;
-        let index = absences.partition_point(|absence| absence.to <= from);
-        absences.get(index).filter(|absence| absence.from < to)
-    }
 }
 
 /// Returns the first turns of the rota in order, and warns about each absence that removes time from one.
@@ -97,10 +57,9 @@ pub(super) fn resolve(
         turns.truncate(TURNS_MAX);
     }
 
-    for (line, Conflict { absence, since }) in conflicts {
+    for (origin, since) in conflicts {
         warnings.push(format!(
-            "line {line}: \"{:.80}\" cancels this person's shifts while it lasts, first at {} UTC; check who covers them",
-            absence.title,
+            "{origin} cancels this person's shifts while it lasts, first at {} UTC; check who covers them",
             minutes(since)
         ));
     }
@@ -108,20 +67,14 @@ pub(super) fn resolve(
     turns
 }
 
-/// An absence that removes time from a turn.
-struct Conflict<'a> {
-    absence: &'a Event,
-    since: WallMs,
-}
-
 /// Returns the parts of the `pending` turns in which their people are present and none of the `higher` turns, which are
-/// in order, has the duty. Adds to `conflicts` by the line of the absence.
+/// in order, has the duty. Adds to `conflicts` the first time that each absence removes.
 fn subtract<'a>(
     mut pending: BTreeSet<Turn>,
     higher: &[Turn],
     absences: &'a Absences,
     now: WallMs,
-    conflicts: &mut BTreeMap<usize, Conflict<'a>>,
+    conflicts: &mut BTreeMap<&'a Origin, WallMs>,
 ) -> Vec<Turn> {
     let mut turns = Vec::new();
     while turns.len() < TURNS_MAX
@@ -133,14 +86,13 @@ fn subtract<'a>(
 
         // Only the first interruption matters here, because the time after it is examined again.
         let until = replacement.map_or(turn.to, |it| it.from.max(turn.from));
-        let absence = absences.first_during(turn.person, turn.from, until);
+        let absence = absences.during(turn.person, turn.from, until).first();
 
         let (cut_from, cut_to) = match (absence, replacement) {
-            (Some(absence), _) => {
-                let since = absence.from.max(turn.from);
+            (Some((absence, origin)), _) => {
                 conflicts
-                    .entry(absence.line)
-                    .or_insert(Conflict { absence, since });
+                    .entry(origin)
+                    .or_insert(absence.from.max(turn.from));
                 (absence.from, absence.to)
             }
             (None, Some(replacement)) => (replacement.from, replacement.to),
