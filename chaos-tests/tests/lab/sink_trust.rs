@@ -11,6 +11,12 @@ use vatra_client::reqwest::Method;
 use crate::backups;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
+/// Runs a command on a node, with `@` for the lab's directory, and returns its standard output.
+fn run(site: &SiteLab, index: usize, line: &str) -> anyhow::Result<String> {
+    let output = site.lab.cli(index).run(site.lab.arguments(line))?;
+    Ok(output.expect_code(0)?.stdout)
+}
+
 #[test]
 fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
@@ -108,16 +114,64 @@ fn running_sink_of_a_retired_node_continues() -> anyhow::Result<()> {
     site.add_sink(site.client(2), "paused", &paused, "red")?;
     site.run(0, "sink pause paused")?;
     site.deliver(&running, "Before", "red")?;
+    site.wait("the sibling's copies", || {
+        Ok(fs::read(site.path(0, "accepted-sinks")).is_ok_and(|tags| tags.len() == 2 * 32))
+    })?;
 
     site.lab.wait_replicated(&[0, 1, 2], SECONDS_MAX)?;
     site.lab.node_mut(2).stop()?;
-    site.run(0, "node revoke ua-3 --retired --member KEYS")?;
 
-    let sink = |name| anyhow::Ok(site.subscription(0, name)?["sink"].clone());
-    assert_eq!(sink("running")?["created_by"]["node"], "ua-1");
-    assert_eq!(sink("paused")?["needs_approval"], true);
+    // The root key is offline.
+    run(&site, 0, "node revoke ua-3 --retired --request @request")?;
+    let sign = site
+        .lab
+        .arguments("member sign @request --member @members/ua --out @signed");
+    let effects = site.lab.vatra(sign)?.expect_code(0)?.stderr;
+    assert!(
+        effects.contains("sinks and sources keep running"),
+        "{effects}"
+    );
+    run(&site, 0, "node accept @signed")?;
+
+    site.wait("the takeover", || {
+        Ok(site.subscription(0, "running")?["sink"]["created_by"]["node"] != "ua-3")
+    })?;
     site.deliver(&running, "After", "red")?;
+    assert!(!site.subscription(0, "paused")?["paused"].is_null());
     Ok(())
+}
+
+#[test]
+fn sink_continues_when_another_member_retires_its_node() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let lt = 2;
+    let receiver = Receiver::start()?;
+    site.add_sink(site.client(1), "pager", &receiver, "red")?;
+    site.deliver(&receiver, "Before", "red")?;
+    site.wait("the sibling's copy", || {
+        Ok(fs::read(site.path(0, "accepted-sinks")).is_ok_and(|tags| !tags.is_empty()))
+    })?;
+
+    site.client(1)
+        .publish(&alert("Introduces the node to LT", "green"))?;
+    site.lab.wait_replicated(&[0, 1, lt], SECONDS_MAX)?;
+    site.lab.node_mut(1).stop()?;
+
+    run(&site, lt, "charter new --out @draft")?;
+    let draft = run(&site, lt, "charter revoke @draft ua-2 --retired")?;
+    assert!(draft.contains("sinks and sources keep running"), "{draft}");
+    for member in ["ua", "lt"] {
+        let sign = site
+            .lab
+            .arguments(&format!("charter sign @draft --member @members/{member}"));
+        site.lab.vatra(sign)?.expect_code(0)?;
+    }
+    run(&site, lt, "charter apply @draft")?;
+
+    site.wait("the takeover", || {
+        Ok(site.subscription(0, "pager")?["sink"]["created_by"]["node"] == "ua-1")
+    })?;
+    site.deliver(&receiver, "After", "red").map(drop)
 }
 
 #[test]

@@ -21,6 +21,7 @@ pub mod privileges;
 #[cfg(test)]
 mod reference;
 pub mod retired_keys;
+pub mod retirement;
 pub mod revocations;
 pub mod root_recipient;
 mod schema;

@@ -3,6 +3,7 @@
 //! The drafter is not trusted. Descriptions derive from the signed fields and from verified certificates, and free text
 //! is quoted. Structs are destructured exhaustively, so that a new signed field cannot be left out.
 
+use vatra_config::retirement;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::{
     CharterEpoch, CharterMember, Cutoff, MemberCutoff, Quota, Retention, Revocation, format_bytes,
@@ -248,7 +249,7 @@ pub fn revoked_nodes(revocation: &Revocation, certificates: &[NodeCertificate]) 
 
 /// Describes whose key is revoked and which entries are exempt. `certificates` must have been verified.
 pub fn describe_revocation(revocation: &Revocation, certificates: &[NodeCertificate]) -> String {
-    // The name has no effect, and the drafter can put any text in it.
+    // The drafter can put any text in the name, of which only the mark of a retired key has an effect.
     let Revocation {
         key,
         name: _,
@@ -268,7 +269,15 @@ pub fn describe_revocation(revocation: &Revocation, certificates: &[NodeCertific
             format!("an UNKNOWN node, which may belong to ANY MEMBER (key {key}), is revoked")
         }
     };
-    format!("{subject}: {}", describe_cutoff("its entries", cutoff))
+    let retired = if retirement::is_marked(revocation) {
+        " as retired, so its sinks and sources keep running"
+    } else {
+        ""
+    };
+    format!(
+        "{subject}{retired}: {}",
+        describe_cutoff("its entries", cutoff)
+    )
 }
 
 /// Describes the member cutoffs of `after`, which is the epoch that follows `before`.

@@ -4,6 +4,7 @@
 //! verify where the sink came from:
 //!
 //! - The creating node signs the sink's name, settings and configuration, so the sink stops when that node is revoked.
+//!   If the revocation says that the node was retired, a sibling that already trusted the sink signs it instead.
 //! - The configuration is encrypted with a key derived from the member's sealing key. A tag under the same key covers
 //!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
 //!
@@ -24,6 +25,7 @@ use url::Url;
 use vatra_api_types::{PagingPolicy, SourceConfig, SourceKind};
 use vatra_config::layout::ACCEPTED_SINKS_FILE;
 use vatra_config::retired_keys::{OwnKey, own_keys};
+use vatra_config::retirement::is_retired;
 use vatra_config::state_file::StateFile;
 use vatra_config::{NodeConfig, TokenConfig, TokenRole, decode_certificate};
 use vatra_protocol::certificate::SignedCertificate;
@@ -39,6 +41,8 @@ use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
 const SIGNATURE_LABEL: &str = "vatra sink v1";
 /// The reason that the creating node records when it pauses a sink because of its token.
 const TOKEN_REVOKED: &str = "the token that created it was removed or lost its permissions";
+/// Start of the name of the creating token in a sink that a node has inherited, and whose token it need not have.
+const INHERITED_PREFIX: &str = "retired:";
 
 /// The reason that a site's only node records when it pauses a sink after a rollback.
 pub(crate) const ROLLED_BACK: &str =
@@ -286,6 +290,10 @@ pub(crate) struct Inspection {
     pub(crate) rank: u8,
     /// Whether this node created the sink with a key that it has since rotated.
     has_retired_creator: bool,
+    /// Whether a retired sibling created the sink, and this node trusted it before the revocation.
+    is_inheritable: bool,
+    /// Whether the charter admits the creating node.
+    has_admitted_creator: bool,
     /// Whether this node created the sink with a token that is no longer valid.
     has_revoked_token: bool,
 }
@@ -422,7 +430,8 @@ impl SinkAuthority {
         self.encrypt(name, sink, &opened.signed, key);
     }
 
-    /// Returns the automatic change that `sink` needs after its token was revoked or a key was rotated, if any.
+    /// Returns the automatic change that `sink` needs after its token was revoked, a key was rotated or its creator was
+    /// retired, if any.
     pub(crate) fn revision(
         &self,
         name: &str,
@@ -445,13 +454,20 @@ impl SinkAuthority {
         };
 
         let key = self.current_key().unwrap_or(opened.key);
-        let has_current_keys = !inspection.has_retired_creator && key == opened.key;
+        let needs_signature = inspection.has_retired_creator || inspection.is_inheritable;
+        let has_current_keys = !needs_signature && key == opened.key;
         if !must_pause && (sink.is_unconfirmed || has_current_keys) {
             return None;
         }
 
-        if inspection.has_retired_creator {
-            let settings = inspection.settings.clone();
+        if needs_signature {
+            let mut settings = inspection.settings.clone();
+            if let Some(summary) = &mut settings.sink
+                && inspection.is_inheritable
+                && !summary.token.starts_with(INHERITED_PREFIX)
+            {
+                summary.token.insert_str(0, INHERITED_PREFIX);
+            }
             self.sign(name, &mut revised, settings, &opened.config, key);
         } else {
             self.authenticate(name, &mut revised, opened);
@@ -499,7 +515,8 @@ impl SinkAuthority {
         })
     }
 
-    /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed.
+    /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed,
+    /// or before its creator was revoked.
     fn inspect(&self, name: &str, sink: &Subscription, was_trusted: bool) -> Inspection {
         let mut inspection = Inspection {
             kind: Kind::of(name, sink),
@@ -511,6 +528,8 @@ impl SinkAuthority {
             at: wall(),
             rank: 0,
             has_retired_creator: false,
+            is_inheritable: false,
+            has_admitted_creator: false,
             has_revoked_token: false,
         };
 
@@ -532,8 +551,10 @@ impl SinkAuthority {
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
         // Whoever can revoke a token or a key must not be able to blind the audit trail in that way.
-        inspection.has_revoked_token =
-            own.is_some() && !summary.audit && self.creating_token(summary).is_none();
+        inspection.has_revoked_token = own.is_some()
+            && !summary.audit
+            && !summary.token.starts_with(INHERITED_PREFIX)
+            && self.creating_token(summary).is_none();
 
         match self.open(name, sink, &certificate) {
             Ok(mut opened) => {
@@ -544,12 +565,23 @@ impl SinkAuthority {
             Err(reason) => inspection.obstacle = Some(reason),
         }
 
-        let is_admitted = (creator.member, &creator.site)
-            == (self.config.member, &self.config.site)
-            && charter.admit(&certificate).is_ok();
+        let is_of_site = (creator.member, &creator.site) == (self.config.member, &self.config.site);
+        let is_admitted = is_of_site && charter.admit(&certificate).is_ok();
+        inspection.has_admitted_creator = is_admitted;
+
+        // Somebody may find a retired key on a discarded disk, so what it signs later must not be inherited.
+        inspection.is_inheritable = was_trusted
+            && is_of_site
+            && !is_admitted
+            && own.is_none()
+            && !summary.audit
+            && inspection.opened.is_some()
+            && charter.admit(&self.config.certificate).is_ok()
+            && is_retired(charter, creator.member, creator.key);
+
         inspection.hold = if summary.audit {
             None
-        } else if !is_admitted && !inspection.has_retired_creator {
+        } else if !is_admitted && !inspection.has_retired_creator && !inspection.is_inheritable {
             Some(format!(
                 "the key of node {}, which created it, was revoked",
                 creator.node
@@ -601,7 +633,8 @@ pub(crate) struct SinkInspector {
     own: Arc<Vec<OwnKey>>,
     authority: Mutex<Option<Arc<SinkAuthority>>>,
     inspections: Mutex<BTreeMap<String, CachedInspection>>,
-    /// The tags of the sinks that this node trusts. It continues to trust them after the sealing key has been replaced.
+    /// The tags of the sinks that this node trusts. It continues to trust them after the sealing key has been replaced,
+    /// or their creator has been retired.
     accepted: Mutex<BTreeSet<Vec<u8>>>,
     accepted_path: PathBuf,
 }
@@ -735,7 +768,11 @@ impl SinkInspector {
 
         let mut tags = BTreeSet::new();
         for (_, sink, inspection) in current {
-            let is_trusted = inspection.trusted().is_some() || accepted.contains(&sink.tag);
+            // An audit sink runs whatever has happened to its creator.
+            let has_valid_creator =
+                inspection.has_admitted_creator || inspection.kind == Kind::AuditSink;
+            let is_trusted = (has_valid_creator && inspection.trusted().is_some())
+                || accepted.contains(&sink.tag);
             if is_trusted && sink.tag.len() == 32 {
                 tags.insert(sink.tag.clone());
             }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_config::{NodeConfig, PeerDiscovery};
+use vatra_config::{NodeConfig, PeerDiscovery, retirement};
 use vatra_founding::signing_request::{
     DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
 };
@@ -21,7 +21,7 @@ use vatra_runtime::maintenance::replace_key;
 use super::charter::{CharterHolder, IF_OUTDATED, RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
 use super::input;
-use super::node_connectors::{Connector, Connectors, take_over};
+use super::node_connectors::pause_warnings;
 use super::print::{self, Printer};
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
@@ -76,7 +76,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     let config = NodeConfig::load_unadmitted(&args.dir)?;
     if args.relay_only && !config.is_relay_only {
         print::warning(
-            "this deletes the node's sealing keys and inbox; sinks and sources that were created on this node pause until an administrator resumes them on a reading node",
+            "this deletes the node's sealing keys and inbox; the site's reading nodes take over the sinks and sources that were created on it",
         );
         signing::confirm_if_attended("Convert this node to a relay?")?;
     }
@@ -91,7 +91,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
 
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
-    if let Some(revocation) = retire_key(&config, args.force)? {
+    if let Some(revocation) = retire_key(&config, args)? {
         let charter = with_revocation(current_charter(&args.dir)?, &keys, revocation)?;
         write_charter(&args.dir, &charter)?;
     }
@@ -136,7 +136,7 @@ fn request_rotation(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let mut request = SigningRequest::new(config.member, config.charter.clone());
-    if let Some(revocation) = retire_key(config, args.force)? {
+    if let Some(revocation) = retire_key(config, args)? {
         let certificates = std::slice::from_ref(&config.certificate);
         request.revoke = Some(DraftRevocation::new(&revocation, certificates));
         request.stored_entries = Some(kept_entries(&revocation.cutoff));
@@ -158,10 +158,10 @@ fn request_rotation(
 }
 
 /// Retires the node's current key, and returns its revocation unless the charter already revokes it.
-fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocation>> {
+fn retire_key(config: &NodeConfig, args: &RotateArgs) -> anyhow::Result<Option<Revocation>> {
     let old = config.certificate.certificate();
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
-    let cutoff = maintenance::retire_key(config, force || is_revoked)?;
+    let cutoff = maintenance::retire_key(config, args.force || is_revoked)?;
     if is_revoked {
         return Ok(None);
     }
@@ -176,12 +176,18 @@ fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocat
         }
     }
 
-    Ok(Some(Revocation {
+    let mut revocation = Revocation {
         key: old.key,
         name: format!("{} of {}, before key rotation", old.node, old.member),
         only_of: None,
         cutoff,
-    }))
+    };
+
+    // A reading node signs its sinks again with the new key, but a relay has to leave them to its siblings.
+    if args.relay_only && !config.is_relay_only {
+        retirement::mark(&mut revocation);
+    }
+    Ok(Some(revocation))
 }
 
 pub(super) fn revoke(
@@ -224,25 +230,13 @@ pub(super) fn revoke(
         decided => decided?,
     }
 
-    // A failure to list them is only a warning, because the revocation of a stolen key must not wait.
-    let node = plan.certificates.first().map(|it| &it.certificate().node);
-    let connectors = match node.map(|node| Connectors::of(node, &api)).transpose() {
-        Ok(connectors) => connectors.unwrap_or_default().running,
-        Err(error) => {
-            warnings.push(format!(
-                "the sinks and sources that were added on that node will pause, but could not be listed: {error}"
-            ));
-            Vec::new()
-        }
-    };
-    let takes_over = args.node.retired && keys.is_some();
-    if !takes_over {
-        warnings.extend(connectors.iter().map(pause_warning));
+    if let Some(certificate) = plan.certificates.first().filter(|_| !args.node.retired) {
+        warnings.extend(pause_warnings(&certificate.certificate().node, &api));
     }
 
     let mut summary = json!({
         "key": key,
-        "node": plan.revocation.name,
+        "node": retirement::node_name(&plan.revocation),
         "member": code,
         "statements": plan.revocation.cutoff.statements,
         "voided": voided,
@@ -284,14 +278,7 @@ pub(super) fn revoke(
     let installed = queried.install(&charter)?;
 
     summary["held"] = installed.to_json();
-    let takeover = match node {
-        Some(node) if takes_over => take_over(node, connectors, &api),
-        _ => Exit::Success,
-    };
-    let exit = match installed.report(out)? {
-        Exit::Success => takeover,
-        failure => failure,
-    };
+    let exit = installed.report(out)?;
     if out.is_json() {
         out.json(&summary)?;
     } else {
@@ -310,13 +297,6 @@ pub(super) fn revoke(
     }
 
     Ok(exit)
-}
-
-fn pause_warning(connector: &Connector) -> String {
-    format!(
-        "{connector} will pause, because it was added on that node; unless the node was stolen, run `{}` afterwards",
-        connector.approval_command()
-    )
 }
 
 /// Fails if the queried node may be missing entries of the node being revoked, because the revocation would retract

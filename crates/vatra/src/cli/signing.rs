@@ -17,6 +17,7 @@ use vatra_config::privileges::as_owner;
 use vatra_config::root_recipient::RootRecipient;
 use vatra_config::{
     CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, charter_update, decode_certificate,
+    retirement,
 };
 use vatra_founding::node_register::NodeRegister;
 use vatra_founding::signing_request::{
@@ -338,6 +339,13 @@ fn describe(
             "permanently revokes key {} of {node}; it keeps {kept} entries in {logs} logs and {statements} erasures or \
              pruning checkpoints, and retracts everything else",
             revocation.key ));
+
+        if retirement::is_marked(&revocation) {
+            effects.push(
+                "states that nobody else has had the key, so its sinks and sources keep running"
+                    .to_owned(),
+            );
+        }
 
         let stored = request
             .stored_entries

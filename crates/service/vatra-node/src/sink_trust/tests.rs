@@ -3,8 +3,8 @@
 use serde_json::json;
 use vatra_config::directory::NodePlan;
 use vatra_config::keys::{Key, KeyKind, Purpose};
-use vatra_config::{EngineKind, PeerDiscovery, testing};
-use vatra_protocol::charter::Charter;
+use vatra_config::{EngineKind, PeerDiscovery, retirement, testing};
+use vatra_protocol::charter::{Charter, Cutoff, OwnRevocation, Revocation};
 use vatra_seal::{SealingKeys, public_key};
 
 use super::*;
@@ -59,6 +59,27 @@ impl TestSite {
             trust: Arc::new(Trust::new(self.charter.clone())),
             sealing: SealingKeys::new(keys).settings_keys().collect(),
         }
+    }
+
+    fn revoke(&mut self, node: &SinkAuthority, is_retired: bool) {
+        let mut revocation = Revocation {
+            key: node.own[0].key,
+            name: node.config.name.clone(),
+            only_of: None,
+            cutoff: Cutoff::default(),
+        };
+        if is_retired {
+            retirement::mark(&mut revocation);
+        }
+
+        let founding = self.charter.founding_hash();
+        let own = OwnRevocation::sign(
+            founding,
+            node.config.member,
+            revocation,
+            &self.root.secret(),
+        );
+        assert!(self.charter.revoke(own.unwrap()).unwrap());
     }
 }
 
@@ -220,4 +241,58 @@ fn replaced_sealing_key_authorises_no_new_sink() {
         2
     );
     assert!(demoted.inspect("soar", &moved, true).opened.is_none());
+}
+
+#[test]
+fn sink_is_inherited_only_from_a_retired_node() {
+    for is_retired in [true, false] {
+        let mut site = TestSite::new();
+        let old = site.node("old", &[NEW_KEY]);
+        let sink = sink(&old, Some(NEW_KEY));
+        site.revoke(&old, is_retired);
+
+        let heir = site.node("heir", &[NEW_KEY]);
+        let inspection = heir.inspect("soar", &sink, true);
+        assert_eq!(inspection.hold.is_none(), is_retired);
+
+        let revised = heir.revision("soar", &sink, &inspection);
+        assert_eq!(revised.is_some(), is_retired);
+        let Some(inherited) = revised else {
+            continue;
+        };
+
+        // Neither of these has the token that created the sink.
+        for node in [&heir, &site.node("later", &[NEW_KEY])] {
+            let inspection = node.inspect("soar", &inherited, false);
+            assert_eq!((inspection.rank, &*inspection.creator), (2, "heir"));
+            assert!(node.revision("soar", &inherited, &inspection).is_none());
+        }
+
+        let mut sibling = site.node("sibling", &[NEW_KEY]);
+        let token = hex::encode(old.config.api.tokens[0].sha256);
+        Arc::make_mut(&mut sibling.config)
+            .api
+            .revoked_hashes
+            .insert(token);
+        let hold = sibling.inspect("soar", &inherited, true).hold;
+        assert_eq!(hold.as_deref(), Some(TOKEN_REVOKED));
+    }
+}
+
+#[test]
+fn sink_that_a_retired_key_signs_later_is_never_inherited() {
+    let mut site = TestSite::new();
+    let old = site.node("old", &[NEW_KEY]);
+    site.revoke(&old, true);
+    let heir = site.node("heir", &[NEW_KEY]);
+    let sink = sink(&old, Some(NEW_KEY));
+
+    let inspection = Arc::new(heir.inspect("soar", &sink, false));
+    assert!(inspection.hold.is_some() && heir.revision("soar", &sink, &inspection).is_none());
+
+    let inspector = SinkInspector::new(&heir.config);
+    assert_eq!(
+        inspector.update_accepted(&[("soar".to_owned(), sink, inspection)]),
+        None
+    );
 }

@@ -10,6 +10,7 @@ use std::time::Instant;
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogHead, LogStatement, StatementKind, UnconfirmedMembers};
+use vatra_config::retirement;
 use vatra_founding::node_register::NodeRegister;
 use vatra_founding::{CharterDraft, PublicMember};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
@@ -46,7 +47,8 @@ pub(crate) struct RevokeArgs {
 pub(in crate::cli) struct RevokedNode {
     /// Node name, such as lt-2, or node key.
     node: String,
-    /// Nobody else has had the key. Keep its erasures and pruning checkpoints, and the entries that a quarantine withholds.
+    /// Nobody else has had the key. Keep its erasures and pruning checkpoints, the entries that a quarantine withholds,
+    /// and its sinks and sources, which its siblings take over.
     #[arg(long, conflicts_with = "stolen")]
     pub(in crate::cli) retired: bool,
     /// Somebody else may have the key. Void its erasures and pruning checkpoints that are still in their grace period, and
@@ -225,6 +227,9 @@ pub(in crate::cli) fn plan_revocation(
     // Read the logs again, so that they include everything that has been confirmed.
     let mut plan = resolve_node(&api, &scope, &key.to_string())?;
     plan.unconfirmed = unconfirmed;
+    if args.retired {
+        retirement::mark(&mut plan.revocation);
+    }
 
     let mut limits = args.keep.clone();
     for planned in &plan.logs {
