@@ -111,7 +111,7 @@ def records_at(node):
 def write_bundles(history, out):
     """Exports the history at a node that cannot read all of it."""
     exporter = history.pl
-    exporter.cli("bundle", "export", "history.bundle")
+    exporter.cli("bundle", "export", "history.bundle", "--unencrypted")
     exporter.cli("bundle", "export", "sealed.bundle", "--sealed", "--to", READER)
 
     shutil.copy("history.bundle", out)

@@ -115,7 +115,7 @@ class History:
 
 def write(history, out):
     """Exports the history, after checking that a new node derives the records of a node that took part."""
-    history.ua.cli("bundle", "export", out / "history.bundle")
+    history.ua.cli("bundle", "export", out / "history.bundle", "--unencrypted")
     shutil.copy(history.ua.dir / "charter.vatra", out)
 
     directory = out / "keys" / READER.lower()

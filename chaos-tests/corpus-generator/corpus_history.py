@@ -653,7 +653,7 @@ class History:
 
         with self.lab.partition([lt2]):
             self.absent[lt2.publish("Written by a thief")] = "beyond a cutoff"
-            lt2.cli("bundle", "export", "revoked.bundle", "--for", "UA")
+            lt2.cli("bundle", "export", "revoked.bundle", "--for=UA", "--unencrypted")
             lt2.stop()
             shutil.rmtree(lt2.dir)
             lt.cli("node", "revoke", lt2.name, "--stolen", "--member", keys_of("LT"))

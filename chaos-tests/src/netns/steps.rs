@@ -157,7 +157,10 @@ impl Machine {
             Action::Bundle { name, .. } if self.is_running() => {
                 let file = format!("bundle-{}", label(name));
                 remove(&file)?;
-                vatra(format!("bundle export {file}"))?;
+
+                // The importer may run version 0.4.0, which neither reads the default encryption nor has this option.
+                vatra(format!("bundle export {file} --unencrypted"))
+                    .or_else(|_| vatra(format!("bundle export {file}")))?;
                 return Ok(true);
             }
             Action::Import {

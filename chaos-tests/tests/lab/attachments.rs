@@ -256,7 +256,10 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.wait_until(SECONDS_MAX, "the erasure", || {
             let _ = fs::remove_file(&bundle);
-            lab.json(node, &format!("bundle export {}", bundle.display()))?;
+            lab.json(
+                node,
+                &format!("bundle export --unencrypted {}", bundle.display()),
+            )?;
             Ok(fs::metadata(&bundle)?.len() < 30_000)
         })?;
     }

@@ -129,7 +129,10 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
     let trusted =
         vatra(&lab, "charter show @second --json")?.json()?["cutoffs"][0]["trusted"].to_string();
     ensure!(trusted.contains("ua-1"), "{trusted}");
-    vatra(&lab, "bundle export @forged.bundle --dir @ua-9")?;
+    vatra(
+        &lab,
+        "bundle export @forged.bundle --unencrypted --dir @ua-9",
+    )?;
 
     lab.start(LT)?;
     wait_for(&lab, PL, &forged, false)?;

@@ -241,7 +241,14 @@ fn frozen_bundle_gives_expected_records_and_matches_its_receipt() -> Result<()> 
 
     // The receipt covers the whole history, so an export has at most the log of the new node.
     let rest = lab.dir().join("rest.bundle").display().to_string();
-    let export = ["bundle", "export", &rest, "--since", &receipt];
+    let export = [
+        "bundle",
+        "export",
+        &rest,
+        "--unencrypted",
+        "--since",
+        &receipt,
+    ];
     lab.cli(0).run(export)?.expect_code(0)?;
 
     let exported = lab.vatra(["bundle", "inspect", &rest, "--json"])?;

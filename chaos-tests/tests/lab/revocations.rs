@@ -110,7 +110,7 @@ pub(crate) fn try_stolen_node(lab: &mut Lab, thief: usize, honest: usize) -> any
     })?;
 
     let bundle = path_arg(&lab.dir().join(format!("{forged}.bundle")));
-    lab.run(thief, &format!("bundle export {bundle}"))?;
+    lab.run(thief, &format!("bundle export {bundle} --unencrypted"))?;
     let import = lab.cli(honest).run(["bundle", "import", &bundle])?;
     ensure!(
         !lab.client(honest).has_alert(&forged)?,

@@ -99,7 +99,7 @@ impl Federation {
         self.amend_charter("", "remove @draft PL")?;
 
         self.poll_changed_list()?;
-        self.run(self.ua(), "bundle export @ua.bundle")?;
+        self.run(self.ua(), "bundle export @ua.bundle --unencrypted")?;
         self.check_that_pl_learns_nothing()
     }
 

@@ -147,7 +147,12 @@ fn search(sharing: &Value) -> anyhow::Result<Search> {
 
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.cli(node)
-            .run(["bundle", "export", &bundle.display().to_string()])?
+            .run([
+                "bundle",
+                "export",
+                "--unencrypted",
+                &bundle.display().to_string(),
+            ])?
             .expect_code(0)?;
         search.scan_bundle(&bundle)?;
     }

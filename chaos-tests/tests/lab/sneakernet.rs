@@ -230,11 +230,52 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
 }
 
 #[test]
+fn default_bundle_opens_for_every_member_and_for_no_courier() -> anyhow::Result<()> {
+    let mut lab = lab()?;
+    lab.publish(&Corpus::load()?, UA, 0..3)?;
+    let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
+    let file = fs::read(&path)?;
+    assert_eq!(exported["bytes"], file.len());
+
+    let courier = lab
+        .vatra(["bundle", "inspect", &path_arg(&path)])?
+        .expect_code(2)?;
+    ensure!(courier.stderr.contains("is encrypted"), "{courier:?}");
+    let inspected = bundle(&lab, LT, &["inspect", &path_arg(&path)])?.expect_code(0)?;
+    assert_eq!(inspected.json()?["bundle"], exported["bundle"]);
+
+    let cut = lab.dir().join("cut.bundle");
+    fs::write(&cut, &file[..file.len() - 1])?;
+    let refusal = bundle(&lab, LT, &["import", &path_arg(&cut)])?.expect_code(1)?;
+    ensure!(
+        refusal.stderr.contains("truncated; nothing was changed"),
+        "{refusal:?}"
+    );
+
+    // A relay has no sealing key, so its operator decrypts the file.
+    lab.node_mut(PL).stop()?;
+    vatra(
+        &lab,
+        "node rotate-key --dir @pl-1 --member @members/pl --force --relay-only",
+    )?;
+    lab.start(PL)?;
+    let refusal = bundle(&lab, PL, &["import", &path_arg(&path)])?.expect_code(1)?;
+    ensure!(refusal.stderr.contains("--member"), "{refusal:?}");
+
+    let keys = lab.keys_of("pl");
+    let imported = bundle(&lab, PL, &["import", &path_arg(&path), "--member", &keys])?;
+    let imported = imported.expect_code(0)?.json()?;
+    assert_eq!(imported["new"], exported["entries"]);
+    assert_eq!(import(&lab, LT, &path)?["rejected"], 0);
+    Ok(())
+}
+
+#[test]
 fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = lab()?;
     lab.publish(&corpus, UA, 0..20)?;
-    let (path, _) = export(&lab, UA, "ua.bundle", &[])?;
+    let (path, _) = export(&lab, UA, "ua.bundle", &["--unencrypted"])?;
     let good = fs::read(&path)?;
     let before = state(&lab, LT)?;
     let expect_rejected = |name: &str, bytes: &[u8], expected: &str| -> anyhow::Result<()> {
@@ -294,7 +335,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
     let mut others = Lab::new(&LabConfig::of(&["UA"]))?;
     others.start_all()?;
     others.publish(&corpus, 0, 0..3)?;
-    let (foreign, _) = export(&others, 0, "foreign.bundle", &[])?;
+    let (foreign, _) = export(&others, 0, "foreign.bundle", &["--unencrypted"])?;
     others
         .vatra(["bundle", "inspect", &path_arg(&foreign)])?
         .expect_code(0)?;
@@ -491,7 +532,7 @@ fn archive_is_readable_after_its_exporters_key_was_rotated() -> anyhow::Result<(
     fs::copy(&charter, lab.node(lt).dir().join("charter.vatra"))?;
 
     let inspect = format!(
-        "bundle inspect {} --charter @ua-1/charter.vatra",
+        "bundle inspect {} --charter @ua-1/charter.vatra --member @members/lt",
         archive.display()
     );
     let shown = vatra(&lab, &inspect)?.stdout;

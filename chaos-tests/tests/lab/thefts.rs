@@ -21,7 +21,7 @@ fn isolate(lab: &Lab, node: usize) -> Result<()> {
 fn is_accepted(lab: &Lab, from: usize, to: usize, tlp: &str) -> Result<bool> {
     let id = lab.client(from).publish(&alert("Attempt", tlp))?.id;
     let bundle = lab.dir().join(format!("{id}.bundle")).display().to_string();
-    lab.run(from, &format!("bundle export {bundle}"))?;
+    lab.run(from, &format!("bundle export {bundle} --unencrypted"))?;
 
     lab.cli(to).run(["bundle", "import", &bundle])?;
     lab.client(to).has_alert(&id)

@@ -4,6 +4,7 @@
 //! expected values. [`privileges`] switches from root to the user that owns the directory.
 
 pub mod backup_keys;
+pub mod bundle_keys;
 mod changes;
 pub mod charter_update;
 mod credentials;

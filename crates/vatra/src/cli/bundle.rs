@@ -1,5 +1,6 @@
 //! `vatra bundle`: offline transfer of entries between nodes that have no network path.
 
+mod encryption;
 mod export;
 mod files;
 mod import;
@@ -26,7 +27,7 @@ pub(crate) enum BundleCommand {
     /// Export entries to a bundle file for offline transfer to another node.
     ///
     /// A bundle contains a signed manifest, the charter, the entries (highest priority first) and a signed trailer. It
-    /// is written under a temporary name and renamed once it is complete and on disk. If an export is interrupted, run
+    /// is encrypted so that every member, but no courier, can read it. It is written under a temporary name and renamed once it is complete and on disk. If an export is interrupted, run
     /// it again.
     Export(ExportArgs),
     /// Show and verify the contents of a bundle, receipt or frontier file (no node required).
@@ -54,12 +55,16 @@ pub(crate) struct ExportArgs {
     /// Omit entries that every node of this member is known to have. Only recent reports from those nodes count.
     #[arg(long = "for", value_name = "MEMBER")]
     receiver: Option<MemberCode>,
-    /// Encrypt the whole file for the member given with --to, so that a courier learns only its size.
+    /// Encrypt the file only for the member given with --to, instead of for all members.
     #[arg(long, requires = "to")]
     sealed: bool,
     /// Member that can decrypt the sealed bundle.
     #[arg(long, value_name = "MEMBER", requires = "sealed")]
     to: Option<MemberCode>,
+    /// Do not encrypt the file, so that a node without a sealing key can import it. Whoever gets the file can read its
+    /// TLP:CLEAR and TLP:GREEN records.
+    #[arg(long, conflicts_with = "sealed")]
+    unencrypted: bool,
     /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
@@ -72,6 +77,9 @@ pub(crate) struct InspectArgs {
     /// Charter file to verify against (default: the charter inside the bundle, which proves only internal consistency).
     #[arg(long, value_name = "CHARTER")]
     charter: Option<PathBuf>,
+    /// Key directory of a member, to decrypt the bundle with its sealing keys (default: those of the node in --dir).
+    #[arg(long, value_name = "DIR")]
+    member: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -81,6 +89,9 @@ pub(crate) struct ImportArgs {
     /// Receipt file to write (default: FILE.receipt, next to the bundle).
     #[arg(long, value_name = "RECEIPT")]
     receipt: Option<PathBuf>,
+    /// Key directory of a member, to decrypt the bundle here for a node that has no sealing key, such as a relay.
+    #[arg(long, value_name = "DIR")]
+    member: Option<PathBuf>,
     /// Overwrite the receipt file if it exists.
     #[arg(long)]
     force: bool,
@@ -94,7 +105,7 @@ pub(crate) fn run(
 ) -> anyhow::Result<Exit> {
     match command {
         BundleCommand::Export(args) => export::run(&args, target, out),
-        BundleCommand::Inspect(args) => inspect::run(&args, out),
+        BundleCommand::Inspect(args) => inspect::run(&args, target, out),
         BundleCommand::Import(args) => import::run(&args, target, out),
         BundleCommand::Frontier => frontier(target, out),
     }

@@ -300,8 +300,8 @@ impl Bundles {
     }
 
     fn read_spool(&self, spool: &Spool) -> std::io::Result<Box<dyn std::io::Read>> {
-        let keys = self.config.borrow().sealing.keys.clone();
-        spool.reader(&keys, &self.trust().charter().founding_hash())
+        let config = self.config.borrow().clone();
+        spool.reader(&config, &self.trust().charter().founding_hash())
     }
 
     /// Submits the entries to the driver, repeating the pass while it may accept more of them.
@@ -588,7 +588,8 @@ fn verification_error(error: &ReadError) -> ServiceError {
             format!("failed to decrypt the bundle: {error}; nothing was changed"),
         )
         .with_remedy(
-            "import it on a node that has the receiver's sealing key, or copy the file again",
+            "copy the file again, or import it on a node that has the receiver's current sealing key; for another \
+             node, such as a relay, give the member's keys with --member",
         );
     }
 

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use vatra_api_types::{BundleImportProgress, BundleStage, ServiceError, ServiceErrorKind};
-use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
+use vatra_config::NodeConfig;
+use vatra_config::bundle_keys::{BundleKeys, ENCRYPTED_MAGIC};
+use vatra_seal::{SEALED_MAGIC, SealedReader};
 use vatra_store::ReadOnlyReason;
 
 use crate::bundles::{BundleProgressSender, BundleUpload, bundle_too_large};
@@ -88,17 +90,25 @@ impl Spool {
 
     /// Returns a reader positioned at the start of the bundle.
     ///
-    /// A sealed bundle is decrypted with one of `keys`; `founding` is the federation's founding hash.
+    /// An encrypted bundle is decrypted with the sealing keys of `config`; `founding` is the federation's founding hash.
     pub(super) fn reader(
         &self,
-        keys: &SealingKeys,
+        config: &NodeConfig,
         founding: &[u8; 32],
     ) -> io::Result<Box<dyn io::Read>> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
         let mut file = BufReader::with_capacity(64 * 1024, file);
         if file.fill_buf()?.starts_with(&SEALED_MAGIC) {
-            return Ok(Box::new(SealedReader::new(file, keys, founding)?));
+            return Ok(Box::new(SealedReader::new(
+                file,
+                &config.sealing.keys,
+                founding,
+            )?));
+        }
+        if file.fill_buf()?.starts_with(&ENCRYPTED_MAGIC) {
+            let keys = BundleKeys::of_node(&config.dir).map_err(|error| invalid_keys(&error))?;
+            return Ok(Box::new(keys.decrypt(file)?));
         }
         Ok(Box::new(file))
     }
@@ -110,6 +120,13 @@ impl Drop for Spool {
             tracing::warn!(%error, path = %self.path.display(), "failed to remove bundle spool file; the next import will remove it");
         }
     }
+}
+
+fn invalid_keys(error: &anyhow::Error) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("failed to read the sealing keys: {error:#}"),
+    )
 }
 
 fn check_space(path: &Path) -> Result<(), ServiceError> {

@@ -7,17 +7,16 @@ use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use vatra_api_types::ReceiptFile;
-use vatra_api_types::routes::{ExportBundle, ReadCharter};
+use vatra_api_types::routes::ExportBundle;
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
 use vatra_client::blocking::{Reader, wait};
 use vatra_config::privileges::as_owner;
-use vatra_protocol::{MemberCode, Sha256};
-use vatra_seal::SealedWriter;
+use vatra_protocol::Sha256;
 
 use super::ExportArgs;
+use super::encryption::{encrypt, seal};
 use super::files::{AtomicFile, with_suffix};
 use super::summary::Summary;
-use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input::{open, read_bounded};
 use crate::cli::print::{self, Printer};
@@ -26,7 +25,7 @@ use crate::cli::target::Target;
 /// Size of the copy buffer in bytes.
 const COPY_BYTES: usize = 128 * 1024;
 
-/// Exports a bundle to `args.file`, sealed if `--sealed` is set.
+/// Exports a bundle to `args.file`, encrypted unless `--unencrypted` is set.
 pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
     if !args.force && as_owner(&args.file, || anyhow::Ok(args.file.exists()))? {
@@ -45,21 +44,31 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         r#for: args.receiver,
         since,
     };
-    let mut response = Reader::from(wait(api.download(request))?);
-    let mut file = AtomicFile::create(&args.file)?;
-    let sealed = match args.to {
-        Some(member) => Some(seal(&api, member, &mut response, &mut file)?),
-        None => {
-            copy(&mut response, &mut file)?;
-            None
-        }
+    let bar = progress_spinner();
+    let mut download = Download {
+        response: bar.wrap_read(Reader::from(wait(api.download(request))?)),
+        failure: None,
     };
+
+    let mut file = AtomicFile::create(&args.file)?;
+    let verified = match args.to {
+        Some(member) => seal(&api, member, &mut download, &mut file).map(Some),
+        None if args.unencrypted => io::copy(&mut download, &mut file)
+            .map(|_| None)
+            .map_err(Into::into),
+        None => encrypt(&api, &mut download, &mut file).map(Some),
+    };
+    bar.finish_and_clear();
+    if let Some(failure) = download.failure {
+        return Err(failure.into());
+    }
+    let verified = verified.with_context(|| file_name.to_string())?;
 
     file.flush()?;
     let part = || open(&with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
-    let sha256 = copy(&mut part()?, &mut io::sink())?;
+    let sha256 = hash(part()?)?;
 
-    let summary = match sealed {
+    let mut summary = match verified {
         Some(summary) => summary,
         // Read the file back, so that a bad copy is detected here and not at the receiver.
         None => {
@@ -67,10 +76,12 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         }
     };
     if let Some(problem) = summary.problem {
-        return Err(anyhow::Error::new(problem).context(format!(
-            "the node sent an incomplete bundle for {file_name}"
-        )));
+        return Err(anyhow::Error::new(problem)
+            .context(format!("failed to write a complete bundle to {file_name}")));
     }
+
+    // The courier's medium must hold the file, which its encryption makes larger than the bundle.
+    summary.bytes = part()?.metadata()?.len();
     file.commit()?;
 
     print_summary(&args.file, &summary, sha256, out)?;
@@ -123,66 +134,36 @@ fn print_summary(
     Ok(())
 }
 
-/// Verifies the bundle in `response` while encrypting it into `file`, so that no plaintext reaches the storage medium.
-fn seal(
-    api: &Api,
-    member: MemberCode,
-    response: impl Read,
-    file: impl Write,
-) -> anyhow::Result<Summary> {
-    let charter = api.call(ReadCharter { signed: false })?;
-    let recipient = charter
-        .members
-        .iter()
-        .find(|recipient| recipient.code == member)
-        .with_context(|| format!("--to {member}: no such member in the charter"))?;
-    let key = recipient.sealing_public_key.parse()?;
-    let mut founding = [0; 32];
-    hex::decode_to_slice(&charter.founding_hash, &mut founding)?;
-    let mut random = [0; 32];
-    getrandom::fill(&mut random).context("failed to generate random bytes")?;
-
-    let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
-    let summary = Summary::read(BufReader::new(Tee(response, &mut sealed)), None)?;
-    sealed.finish()?;
-    Ok(summary)
-}
-
-/// Reader that copies every byte it reads to a writer.
-struct Tee<R, W>(R, W);
-
-impl<R: Read, W: Write> Read for Tee<R, W> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(bytes)?;
-        self.1.write_all(&bytes[..count]).map(|()| count)
-    }
-}
-
-/// Copies `response` to `file` and returns the SHA-256 hash of the data.
-fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
-    let bar = progress_spinner();
+/// Returns the SHA-256 hash of the data in `file`.
+fn hash(mut file: impl Read) -> io::Result<[u8; 32]> {
     let mut sha256 = Sha256::new();
     let mut buffer = vec![0; COPY_BYTES];
     loop {
-        // Unwrap the client's error, which determines the exit code.
-        let count = response.read(&mut buffer).map_err(|error| {
-            match error.downcast::<vatra_client::Error>() {
-                Ok(client_error) => anyhow::Error::new(client_error),
-                Err(io_error) => anyhow::Error::new(io_error),
-            }
-        })?;
-        if count == 0 {
-            break;
+        match file.read(&mut buffer)? {
+            0 => return Ok(sha256.finalize()),
+            count => sha256.update(&buffer[..count]),
         }
-
-        let bytes = &buffer[..count];
-        file.write_all(bytes)?;
-        sha256.update(bytes);
-        bar.inc(count as u64);
     }
+}
 
-    bar.finish_and_clear();
-    Ok(sha256.finalize())
+/// A download that keeps the client's error, which determines the exit code.
+struct Download<R> {
+    response: R,
+    failure: Option<vatra_client::Error>,
+}
+
+impl<R: Read> Read for Download<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.response
+            .read(bytes)
+            .map_err(|error| match error.downcast() {
+                Ok(failure) => {
+                    self.failure = Some(failure);
+                    io::Error::other("the download failed")
+                }
+                Err(error) => error,
+            })
+    }
 }
 
 fn progress_spinner() -> ProgressBar {

@@ -14,10 +14,10 @@ use vatra_client::{Error, LineStream};
 use vatra_config::privileges::as_owner;
 
 use super::ImportArgs;
+use super::encryption::{decrypted_length, member_keys, open_with};
 use super::files::{AtomicFile, with_suffix};
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
-use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
@@ -38,11 +38,13 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         "{file_name} is not a regular file; save the bundle to a file first"
     );
 
-    let file = input::open(&args.file)?;
-    let bytes = file
-        .metadata()
-        .with_context(|| file_name.to_string())?
-        .len();
+    let keys = args.member.as_deref().map(member_keys).transpose()?;
+    let file = open_with(&args.file, keys.as_ref())?;
+    let bytes = match &keys {
+        Some(keys) => decrypted_length(&args.file, keys)?,
+        None => metadata.len(),
+    };
+
     let receipt = args
         .receipt
         .clone()

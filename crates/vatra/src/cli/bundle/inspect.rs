@@ -5,16 +5,19 @@ use std::io::{BufReader, Read};
 use anyhow::Context;
 use serde_json::{Value, json};
 use vatra_bundle::{RECEIPT_BYTES_MAX, RECEIPT_MAGIC, ReadError, SignedReceipt};
+use vatra_config::bundle_keys::{BundleKeys, ENCRYPTED_MAGIC};
 use vatra_protocol::charter::Charter;
 
 use super::InspectArgs;
+use super::encryption::{member_keys, open_with};
 use super::summary::Summary;
-use crate::cli::exit::Exit;
+use crate::cli::exit::{Exit, usage};
 use crate::cli::input::{open, read_bounded, read_charter};
 use crate::cli::print::{self, Printer};
+use crate::cli::target::Target;
 
 /// Detects the type of the file from its magic bytes, then verifies and prints it.
-pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn run(args: &InspectArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = args.charter.as_deref().map(read_charter).transpose()?;
     let against = match &args.charter {
         Some(path) => path.display().to_string(),
@@ -42,7 +45,18 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
         );
     }
 
-    let file = open(&args.file)?;
+    let keys = match (&args.member, &target.dir) {
+        _ if head != ENCRYPTED_MAGIC => None,
+        (Some(dir), _) => Some(member_keys(dir)?),
+        (None, Some(dir)) => Some(BundleKeys::of_node(dir)?),
+        (None, None) => {
+            return Err(usage(format!(
+                "{file_name} is encrypted; select a reading node with --dir DIR, or a member's keys with --member DIR"
+            )));
+        }
+    };
+
+    let file = open_with(&args.file, keys.as_ref())?;
     match Summary::read(BufReader::new(file), charter.as_ref()) {
         Ok(summary) => print_bundle(&summary, &against, out),
         Err(error) => {
