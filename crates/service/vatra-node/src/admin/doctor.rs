@@ -351,17 +351,19 @@ impl Admin {
         }
     }
 
-    /// Returns the time at which the site lost its state, unless a subscription has been changed since.
+    /// Returns the time at which the site lost its state, unless an administrator has added or changed an entry since.
     fn site_state_lost_at(&self) -> Option<WallMs> {
         let site = self.context.site();
         site.group()?;
 
         site.read(|state| {
             let lost_at = state.complete_since.filter(|at| at.0 > 0)?;
+
+            // A client that reconnects creates its own subscription again, which brings back no sink.
             let is_repaired = state
                 .subscriptions
                 .values()
-                .any(|known| known.version.generation >= lost_at.0);
+                .any(|known| known.client.is_none() && known.version.generation >= lost_at.0);
             (!is_repaired).then_some(lost_at)
         })
     }

@@ -81,7 +81,7 @@ pub(crate) struct Facts {
     pub unlinked_siblings: Vec<String>,
     /// The members and nodes whose new records the site withholds.
     pub quarantined_origins: Vec<QuarantinedOrigin>,
-    /// The time at which the site lost its state, unless a subscription has been created or changed since.
+    /// The time at which the site lost its state, unless an administrator has added or changed an entry since.
     pub site_state_lost_at: Option<WallMs>,
     /// The time at which this node found that its file `site-state` had been deleted or moved away.
     pub ledger_lost_at: Option<WallMs>,

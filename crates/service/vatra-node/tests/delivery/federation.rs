@@ -240,6 +240,17 @@ impl Federation {
         }
     }
 
+    /// Stops a node, and deletes everything except its keys and its configuration.
+    pub(crate) async fn lose_disk(&mut self, index: usize) {
+        self.stop(index).await;
+
+        let machine = &mut self.machines[index];
+        machine.disk = MemoryDisk::new();
+        for name in [FENCE_FILE, SITE_STATE_FILE] {
+            fs::remove_file(machine.dir.join(name)).unwrap();
+        }
+    }
+
     /// Cuts a node off from its siblings. It still gets alerts, and reaches the receivers.
     pub(crate) fn split(&mut self, index: usize) {
         for other in 0..self.site_size() {
