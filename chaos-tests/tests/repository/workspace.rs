@@ -62,7 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("vatra-api-types", "protocol schema"),
     (
         "vatra-api",
-        "protocol schema formats stream egress sinks api-types console config runtime node \
+        "protocol schema formats stream egress api-types console config runtime node \
          seal",
     ),
     ("vatra-console", ""),

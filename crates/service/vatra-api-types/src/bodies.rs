@@ -65,6 +65,7 @@ json_bodies! {
     required ExtractBody => parse, {"text": "The loader contacts hxxps://bad[.]example/login and 203.0.113[.]7."};
     required SubscriptionRequest => parse;
     required SourceRequest => parse;
+    required SiteDeclaration => parse;
     required AcknowledgeBody => parse;
     required ReplayBody => parse;
     batch ImportRequest => parse;

@@ -342,6 +342,12 @@ routes! {
         approve: bool,
     } -> SourceStatus => sources::run;
 
+    /// Export the site's sinks, sources and subscriptions, without their secrets
+    GET "/api/v1/site" ADMINISTER ExportSite {} -> SiteExport => site::export;
+
+    /// Compare the site's sinks, sources and subscriptions with a declaration, without changing them
+    POST "/api/v1/site/diff" ADMINISTER DiffSite { body: SiteDeclaration } -> SiteDiff => site::diff, class: Slow;
+
     /// Import the items of a converted document, under the same rules as those of a source
     POST "/api/v1/imports" WRITE ImportItems { body: ImportRequest } -> ImportReport => sources::import;
 

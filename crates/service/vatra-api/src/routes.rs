@@ -17,6 +17,7 @@ pub(crate) mod node;
 mod pages;
 pub(crate) mod quarantine;
 mod records;
+pub(crate) mod site;
 pub(crate) mod sources;
 pub(crate) mod streams;
 pub(crate) mod submissions;

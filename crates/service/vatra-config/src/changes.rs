@@ -39,6 +39,7 @@ impl NodeConfig {
         ];
 
         let on_reload = [
+            ("node.site_file", self.site_file() == newer.site_file()),
             ("peer", self.peers == newer.peers),
             ("mesh.peers", self.mesh.peers == newer.mesh.peers),
             ("api.token", self.api.tokens == newer.api.tokens),
@@ -107,6 +108,9 @@ impl NodeConfig {
             hub: self.hub,
             charter: newer.charter,
             charter_file: newer.charter_file,
+            declared: newer
+                .declared
+                .map(|site| site.or_previous(self.declared.as_ref())),
             peers: newer.peers,
             attention: newer.attention,
             sealing: newer.sealing,

@@ -1,4 +1,4 @@
-//! Loading of new sealing keys and tokens while the node runs, without the rest of the configuration.
+//! Loading of new sealing keys, tokens and the site file while the node runs, without the rest of the configuration.
 //!
 //! Nobody watches the result of such a load. A file that is unusable, or looks like an accident, therefore leaves the
 //! previous state in place, and is reported in [`NodeConfig::load_failures`].
@@ -10,26 +10,28 @@ use vatra_protocol::charter::Charter;
 use vatra_seal::SealingKeys;
 
 use crate::layout::SEALING_DIR;
+use crate::site_file::DeclaredSite;
 use crate::{ApiConfig, FileVersions, NodeConfig, TokensFile, sealing};
 
-/// Returns the versions of `tokens_file` and of the sealing keys of the node in `dir`.
-pub(crate) fn versions(dir: &Path, tokens_file: &Path) -> FileVersions {
+/// Returns the versions of `tokens_file`, of `site_file` and of the sealing keys of the node in `dir`.
+pub(crate) fn versions(dir: &Path, tokens_file: &Path, site_file: Option<&Path>) -> FileVersions {
     // If the keys cannot be listed, their versions differ from the earlier ones, and the load reports the error.
     let mut paths = sealing::files(dir).unwrap_or_default();
     paths.sort();
     paths.push(tokens_file.to_owned());
+    paths.extend(site_file.map(Path::to_owned));
     FileVersions::of(paths)
 }
 
 impl NodeConfig {
-    /// Reads the current versions of the tokens file and the sealing keys, for comparison with `credential_versions`.
+    /// Reads the current versions of the files that the node loads by itself, for comparison with `credential_versions`.
     #[must_use]
     pub fn read_credential_versions(&self) -> FileVersions {
-        versions(&self.dir, &self.api.file_tokens.path)
+        versions(&self.dir, &self.api.file_tokens.path, self.site_file())
     }
 
-    /// Returns this configuration with the sealing keys and the tokens that the files have at `versions`, or `None` if
-    /// the files have changed again. The caller must apply the site's revocations.
+    /// Returns this configuration with the sealing keys, tokens and declared entries that the files have at `versions`,
+    /// or `None` if the files have changed again. The caller must apply the site's revocations.
     ///
     /// Keys and tokens are loaded independently, so that an invalid tokens file does not hold up a rekey. `charter` is
     /// the one that the node applies, which the charter file may lag behind.
@@ -53,6 +55,10 @@ impl NodeConfig {
             Err(error) => newer
                 .load_failures
                 .push(format!("the tokens file was not loaded: {error:#}")),
+        }
+        if let Some(previous) = &self.declared {
+            let current = DeclaredSite::load(previous.path.clone());
+            newer.declared = Some(current.or_previous(Some(previous)));
         }
 
         newer.credential_versions = versions;

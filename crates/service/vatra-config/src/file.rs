@@ -268,6 +268,16 @@ impl ConfigFile {
         Ok(dir.join(self.file_name("api.tokens_file", raw, TOKENS_FILE)?))
     }
 
+    /// Returns the path of the site file of the node in `dir`, if it has one.
+    pub(crate) fn site_file(&self, dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
+        let Some(raw) = &self.raw.node.site_file else {
+            return Ok(None);
+        };
+
+        let name = self.file_name("node.site_file", Some(raw), "")?;
+        Ok(Some(dir.join(name)))
+    }
+
     /// Returns the `[api.tls]` section.
     ///
     /// Invalid certificate files are not a configuration error, because a half-finished renewal must not stop the node.

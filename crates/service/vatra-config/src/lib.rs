@@ -28,6 +28,7 @@ pub mod root_recipient;
 mod schema;
 pub mod sealing;
 mod secret_file;
+pub mod site_file;
 pub mod state_file;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -76,6 +77,7 @@ pub use self::tokens::{
 };
 pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::keys::{Key, KeyKind, Purpose};
+use crate::site_file::DeclaredSite;
 
 /// Name under which the token in [`HELPER_TOKEN_FILE`] appears in logs.
 pub const HELPER_TOKEN_NAME: &str = "local helper";
@@ -103,6 +105,8 @@ pub struct NodeConfig {
     pub charter: Charter,
     /// Path of the charter file, which a running node keeps up to date.
     pub charter_file: PathBuf,
+    /// The entries that the site file declares, if `node.site_file` is set.
+    pub declared: Option<DeclaredSite>,
     /// Sealing keys and the `[sealing]` settings.
     pub sealing: SealingConfig,
     /// Whether the node is meant to run without sealing keys.
@@ -134,7 +138,7 @@ pub struct NodeConfig {
     pub log_level: LogLevel,
     /// Problems that do not prevent the node from running.
     pub warnings: Vec<String>,
-    /// The versions of the tokens file and the sealing keys when they were last read.
+    /// The versions of the tokens file, the sealing keys and the site file when they were last read.
     pub credential_versions: FileVersions,
     /// The reasons why the node uses earlier tokens or sealing keys than its files have. Set only in a running node.
     pub load_failures: Vec<String>,
@@ -470,7 +474,9 @@ impl NodeConfig {
             }
         }
 
-        let credential_versions = credentials::versions(dir, &file.tokens_file(dir)?);
+        let site_file = file.site_file(dir)?;
+        let credential_versions =
+            credentials::versions(dir, &file.tokens_file(dir)?, site_file.as_deref());
         let keys = sealing::load(dir, certified.is_relay)?;
         let api = file.api(dir, key.purpose())?;
 
@@ -499,11 +505,17 @@ impl NodeConfig {
             key,
             charter,
             charter_file,
+            declared: site_file.map(DeclaredSite::load),
             peers,
             warnings,
             credential_versions,
             load_failures: Vec::new(),
         })
+    }
+
+    /// Returns the path of the site file, if `node.site_file` is set.
+    pub fn site_file(&self) -> Option<&Path> {
+        self.declared.as_ref().map(|site| site.path.as_path())
     }
 
     /// Returns the node keys of the configured peers.

@@ -135,6 +135,10 @@ pub(crate) struct RawNode {
     /// Path of the federation charter.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::CHARTER_FILE)))]
     pub charter_file: Option<Spanned<String>>,
+    /// Path of the [site file](site-file.md). The node reports the entries in it that the site lacks, and loads a changed
+    /// file by itself. Setting this key needs only a reload.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub site_file: Option<Spanned<String>>,
 }
 
 /// Links to other nodes; see [Network requirements](../operations/network.md). A change to any key except `peers` requires

@@ -12,6 +12,7 @@ mod monitor;
 mod quarantine;
 mod recovery;
 mod reload;
+mod site_file;
 mod status;
 mod token_revocations;
 
@@ -36,6 +37,7 @@ pub use self::reload::ConfigListener;
 pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
 use crate::context::Context;
 use crate::delivery::Delivery;
+use crate::desk::Desk;
 use crate::health::Shortage;
 use crate::import::{Imports, Sources};
 use crate::mesh::MeshView;
@@ -52,6 +54,7 @@ pub struct Admin {
     pub(crate) drills: Arc<Drills>,
     pub(crate) bundles: Arc<Bundles>,
     pub(crate) delivery: Arc<Delivery>,
+    pub(crate) desk: Desk,
     pub(crate) imports: Arc<Imports>,
     pub(crate) sources: Arc<Sources>,
     pub(crate) reloads: mpsc::Sender<ReloadReply>,

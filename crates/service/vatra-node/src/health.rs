@@ -25,6 +25,7 @@ mod recovery;
 mod roster;
 mod sealing;
 mod sinks;
+mod site_file;
 mod sources;
 mod stopped;
 mod stored;
@@ -86,6 +87,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_delays(&facts.delays, &mut findings);
     sinks::check_site_state(facts, &mut findings);
+    site_file::check(facts, &mut findings);
     stored::check(&facts.unreadable, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
     sources::check_limits(facts, &mut findings);

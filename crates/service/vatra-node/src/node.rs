@@ -308,6 +308,7 @@ impl NodeHandle {
             drills: driver.drills.clone(),
             bundles: Arc::new(Bundles::new(driver.clone(), config.subscribe())),
             delivery: delivery.clone(),
+            desk: desk.clone(),
             imports: imports.clone(),
             sources: sources.clone(),
             reloads,

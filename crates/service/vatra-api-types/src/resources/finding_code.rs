@@ -63,6 +63,7 @@ finding_codes! {
     ContactShiftGap = "contact-shift-gap",
     ContactUnchecked = "contact-unchecked",
     DeadLetters = "dead-letters",
+    DeclaredMissing = "declared-missing",
     DeletedEntriesMissing = "deleted-entries-missing",
     DeletionSuspended = "deletion-suspended",
     DeliveryLate = "delivery-late",

@@ -3,7 +3,7 @@
 use vatra_api_types::routes::{
     ImportAlarms, ImportItems, ListSources, PutSource, RemoveSource, RunSource,
 };
-use vatra_api_types::{ImportReport, Problem, ReaderList, SectorList, SourceList, SourceStatus};
+use vatra_api_types::{ImportReport, ReaderList, SectorList, SourceList, SourceStatus};
 use vatra_node::import::AlarmSettings;
 use vatra_runtime::caller::Caller;
 
@@ -23,15 +23,6 @@ pub(crate) async fn list(call: Call, _: ListSources) -> Handled<SourceList> {
 
 pub(crate) async fn put(call: Call, PutSource { name, body }: PutSource) -> Handled<SourceStatus> {
     let name = name.checked()?;
-    let tlp = body.source.tlp;
-    if !call.caller.is_cleared_for(tlp) {
-        let clearance = call.caller.clearance();
-        return Err(Problem::forbidden(format!(
-            "tlp {tlp} exceeds the token's clearance of {clearance}"
-        ))
-        .with_field("tlp"));
-    }
-
     Ok(Reply::json(
         &call.node().sources().put(&call.caller, name, body).await?,
     ))

@@ -5,15 +5,13 @@ use vatra_api_types::routes::{
     RemoveSubscription, ReplaySubscription, ResumeSubscription, TestSink,
 };
 use vatra_api_types::{
-    Failure, NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName,
-    TestPages,
+    Failure, NamedSubscription, Problem, Role, SubscriptionList, SubscriptionName, TestPages,
 };
-use vatra_node::delivery::SubscriptionAction;
+use vatra_node::delivery::{SubscriptionAction, check_request};
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
-use vatra_sinks::{DEFAULT_MAIL_CONDITION, Sink};
-use vatra_stream::{Cursor, Filter};
+use vatra_stream::Cursor;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply, cursor_problem};
@@ -42,39 +40,7 @@ pub(crate) async fn put(
     }: PutSubscription,
 ) -> Handled<NamedSubscription> {
     let name = name.checked()?;
-    Filter::default()
-        .with(&request.filter)
-        .map_err(|error| Problem::field("filter", error.to_string()))?;
-
-    if request.token.is_some() == request.sink.is_some() {
-        return Err(Problem::field(
-            "token",
-            "exactly one of token and sink is required",
-        ));
-    }
-
-    if let Some(sink) = &request.sink {
-        if !call.caller.is_cleared_for(sink.tlp) {
-            return Err(Problem::forbidden(format!(
-                "sink tlp {} exceeds the token's clearance of {}",
-                sink.tlp,
-                call.caller.clearance()
-            ))
-            .with_field("tlp"));
-        }
-
-        if sink.audit && !request.filter.is_empty() {
-            return Err(
-                Problem::field("filter", "an audit sink receives the whole audit log")
-                    .with_remedy("remove the filter"),
-            );
-        }
-
-        Sink::validate(sink)?;
-        if sink.kind == SinkKind::Email && sink.attention.is_none() && request.filter.is_empty() {
-            request.filter.push(DEFAULT_MAIL_CONDITION.to_owned());
-        }
-    }
+    check_request(&call.caller, &mut request)?;
 
     let subscription = call
         .node()

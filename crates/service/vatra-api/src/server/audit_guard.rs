@@ -33,6 +33,8 @@ impl<'s> AuditGuard<'s> {
         let is_pending = match route.operation {
             // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => true,
+            // It shows the settings of every sink and source.
+            Operation::ExportSite => true,
             Operation::Login
             | Operation::BeginSso
             | Operation::CompleteSso

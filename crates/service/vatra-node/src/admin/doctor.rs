@@ -240,6 +240,7 @@ impl Admin {
                 .map(|certificate| certificate.node.clone())
                 .collect(),
             site_state_lost_at: self.site_state_lost_at(),
+            declared_missing: config.declared.as_ref().map(|it| self.missing_entries(it)),
             ledger_lost_at: self.context.site().ledger_lost_at(),
             unreadable: self.unreadable_state(&config, &trust),
             cuts: self.active_drills(),

@@ -372,7 +372,7 @@ fn conflict_error(name: &str) -> ServiceError {
     ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy("retry the request")
 }
 
-fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceError> {
+pub(super) fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceError> {
     let bytes = subscription.settings.len() + subscription.secret.len();
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());

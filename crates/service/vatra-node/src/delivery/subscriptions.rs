@@ -25,6 +25,7 @@ use super::bookmark::{Bookmark, Handover, is_readable};
 use super::connectors::{Connectors, Update, not_found_error, successor};
 use super::lateness::Lateness;
 use super::progress::{ProgressStore, kind};
+use super::settings::Fields;
 use super::test_pages::TestRequest;
 use crate::context::Context;
 use crate::desk::Desk;
@@ -143,13 +144,12 @@ impl Subscriptions {
         })
     }
 
-    /// Creates a subscription or sink, or replaces its settings.
-    pub async fn put(
+    /// Checks `request` against this node's tokens, keys and allowlist, and resolves the recipients of a pager.
+    pub(crate) async fn prepare(
         &self,
         caller: &Caller,
-        name: String,
-        mut request: SubscriptionRequest,
-    ) -> Result<NamedSubscription, ServiceError> {
+        request: &mut SubscriptionRequest,
+    ) -> Result<(), ServiceError> {
         if let Some(token) = &request.token
             && self
                 .context
@@ -182,6 +182,19 @@ impl Subscriptions {
             }
         }
 
+        Ok(())
+    }
+
+    /// Creates a subscription or sink, or replaces its settings.
+    pub async fn put(
+        &self,
+        caller: &Caller,
+        name: String,
+        mut request: SubscriptionRequest,
+    ) -> Result<NamedSubscription, ServiceError> {
+        self.prepare(caller, &mut request).await?;
+        let requested = Fields::from(&request);
+
         let start = self.initial_point(request.from_start).await?;
         let place = self.progress_at(&start);
         let put = |known: Option<&Subscription>, version| {
@@ -189,10 +202,11 @@ impl Subscriptions {
                 Some(known) if request.replace => {
                     self.connectors.check_may_change(caller, &name, known)?
                 }
-                Some(known) if self.has_settings(&name, known, &request) => {
+                Some(known) => {
+                    self.connectors
+                        .check_is_repeated(caller, &name, known, &requested)?;
                     return Ok(Update::Keep);
                 }
-                Some(_) => return Err(exists_error(&name)),
                 None => {}
             }
 
@@ -221,7 +235,8 @@ impl Subscriptions {
             }
 
             // Otherwise, a mailbox that was taken out would be reported until the next mail.
-            if known.is_some_and(|known| !self.has_recipients(&name, known, &request)) {
+            let changed = known.and_then(|it| self.connectors.differences(&name, it, &requested));
+            if changed.is_none_or(|fields| fields.iter().any(|it| it.field == "to")) {
                 bookmark.forget_dropped_mail();
             }
 
@@ -721,37 +736,6 @@ impl Subscriptions {
         }
     }
 
-    /// Returns whether `known` has exactly the settings in `request`.
-    fn has_settings(
-        &self,
-        name: &str,
-        known: &Subscription,
-        request: &SubscriptionRequest,
-    ) -> bool {
-        let Some(settings) = Settings::of(known) else {
-            return false;
-        };
-        let inspection = self.connectors.inspect(name, known);
-        let config = inspection
-            .opened
-            .as_ref()
-            .and_then(|opened| opened.config());
-        (&settings.filter, &settings.token, config)
-            == (&request.filter, &request.token, request.sink.as_ref())
-    }
-
-    /// Returns whether `known` has the e-mail recipients in `request`.
-    fn has_recipients(
-        &self,
-        name: &str,
-        known: &Subscription,
-        request: &SubscriptionRequest,
-    ) -> bool {
-        let inspection = self.connectors.inspect(name, known);
-        let config = inspection.opened.as_ref().and_then(|it| it.config());
-        config.map(|it| &it.to) == request.sink.as_ref().map(|it| &it.to)
-    }
-
     fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
         StreamPosition {
             cursor: self.catalog.cursor(point.position).to_string(),
@@ -885,14 +869,6 @@ fn unreadable_error(name: &str) -> ServiceError {
     let detail = format!("subscription {name} cannot be used on this node: {UNREADABLE}");
     ServiceError::new(ServiceErrorKind::Unavailable, detail)
         .with_remedy("use a node with the release that wrote it, or add it again with --replace")
-}
-
-fn exists_error(name: &str) -> ServiceError {
-    ServiceError::new(
-        ServiceErrorKind::Conflict,
-        format!("subscription {name} already exists with different settings"),
-    )
-    .with_remedy("choose another name, or pass --replace")
 }
 
 /// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it

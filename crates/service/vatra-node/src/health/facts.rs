@@ -83,6 +83,8 @@ pub(crate) struct Facts {
     pub quarantined_origins: Vec<QuarantinedOrigin>,
     /// The time at which the site lost its state, unless an administrator has added or changed an entry since.
     pub site_state_lost_at: Option<WallMs>,
+    /// The site file, with only the entries that the site lacks. A stopped node does not know which those are.
+    pub declared_missing: Option<vatra_config::site_file::DeclaredSite>,
     /// The time at which this node found that its file `site-state` had been deleted or moved away.
     pub ledger_lost_at: Option<WallMs>,
     /// The stored state and the site messages that this version cannot read.

@@ -111,7 +111,7 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
     };
 
     let message = "this site started on an empty disk; unless it is new, any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
-    let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
+    let remedy = "run `vatra site apply` with your site file, or else add the missing sinks with `vatra sink add`; review `vatra token list`";
     if let Some(lost) = loss(facts.site_state_lost_at, message, remedy) {
         findings.add(lost);
     }

@@ -218,6 +218,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
             dir: config.dir,
         },
         site_state_lost_at: None,
+        declared_missing: config.declared,
         ledger_lost_at,
         unreadable,
         limits: Vec::new(),

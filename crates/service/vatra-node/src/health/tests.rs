@@ -141,6 +141,7 @@ fn healthy() -> Facts {
         overdue_epoch: None,
         search_problem: None,
         site_state_lost_at: None,
+        declared_missing: None,
         ledger_lost_at: None,
         unreadable: Default::default(),
         limits: Vec::new(),

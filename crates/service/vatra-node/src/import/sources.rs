@@ -22,7 +22,9 @@ use super::polling::progress_of;
 use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::context::Context;
-use crate::delivery::{Connectors, Delivery, ProgressStore, USE_READING_NODE, Update, successor};
+use crate::delivery::{
+    Connectors, Delivery, Fields, ProgressStore, USE_READING_NODE, Update, successor,
+};
 use crate::read::Catalog;
 use crate::records::{Keep, Records};
 use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE, source_key, source_name};
@@ -127,6 +129,41 @@ impl Sources {
         reports
     }
 
+    /// Validates `config`, and expands the groups in its audience. Does not contact the source.
+    pub(crate) async fn prepare(
+        &self,
+        caller: &Caller,
+        name: &str,
+        config: &mut SourceConfig,
+    ) -> Result<Source, ServiceError> {
+        if !caller.is_cleared_for(config.tlp) {
+            let (tlp, clearance) = (config.tlp, caller.clearance());
+            let detail = format!("tlp {tlp} exceeds the token's clearance of {clearance}");
+            return Err(ServiceError::forbidden(detail).with_field("tlp"));
+        }
+
+        // An alert's ID depends on its audience, so a later change to a group must not change the audience.
+        let names = config.audience.as_deref();
+        let audiences = self.records.item_audiences(caller, names, Keep::Any)?;
+        config.audience = audiences.requested.as_ref().map(Audience::codes);
+
+        let checked = config.clone();
+        let checked_name = name.to_owned();
+        let source = tokio::task::spawn_blocking(move || Source::new(&checked_name, checked, None))
+            .await
+            .map_err(|_| shutdown_error())??;
+
+        let authority = self.connectors.authority();
+        if authority.current_key().is_none()
+            || (config.audience.is_some() && authority.config.is_relay_only)
+        {
+            let detail = "this node does not have the member's current sealing key, so it cannot add this source";
+            return Err(ServiceError::forbidden(detail).with_remedy(USE_READING_NODE));
+        }
+
+        Ok(source)
+    }
+
     /// Validates a source, and adds or replaces it. Downloads the start of a `document` whose format is not given.
     pub async fn put(
         &self,
@@ -138,26 +175,7 @@ impl Sources {
             source: mut config,
             replace,
         } = request;
-
-        // An alert's ID depends on its audience, so a later change to a group must not change the audience.
-        let names = config.audience.as_deref();
-        let audiences = self.records.item_audiences(caller, names, Keep::Any)?;
-        config.audience = audiences.requested.as_ref().map(Audience::codes);
-
-        let checked = config.clone();
-        let checked_name = name.clone();
-        let mut source =
-            tokio::task::spawn_blocking(move || Source::new(&checked_name, checked, None))
-                .await
-                .map_err(|_| shutdown_error())??;
-
-        let authority = self.connectors.authority();
-        if authority.current_key().is_none()
-            || (config.audience.is_some() && authority.config.is_relay_only)
-        {
-            let detail = "this node does not have the member's current sealing key, so it cannot add this source";
-            return Err(ServiceError::forbidden(detail).with_remedy(USE_READING_NODE));
-        }
+        let mut source = self.prepare(caller, &name, &mut config).await?;
 
         let key = source_key(&name);
         if config.kind == SourceKind::Document && config.format.is_none() {
@@ -172,11 +190,14 @@ impl Sources {
         let put = |known: Option<&Subscription>, version| {
             match known {
                 Some(known) if replace => self.connectors.check_may_change(caller, &key, known)?,
-                Some(known) if self.has_settings(&key, known, &config) => return Ok(Update::Keep),
-                Some(_) => {
-                    let detail = format!("source {name} already exists with different settings");
-                    return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
-                        .with_remedy("choose another name, or pass --replace"));
+                Some(known) => {
+                    self.connectors.check_is_repeated(
+                        caller,
+                        &key,
+                        known,
+                        &Fields::from(&config),
+                    )?;
+                    return Ok(Update::Keep);
                 }
                 None => {}
             }
@@ -193,19 +214,10 @@ impl Sources {
         self.describe(&key, &source)
     }
 
-    fn stored_format(&self, key: &str) -> Option<DocumentFormat> {
+    pub(crate) fn stored_format(&self, key: &str) -> Option<DocumentFormat> {
         let known = self.connectors.find(key).ok()?;
         let inspection = self.connectors.inspect(key, &known);
         inspection.opened.as_ref()?.source()?.format
-    }
-
-    fn has_settings(&self, key: &str, known: &Subscription, config: &SourceConfig) -> bool {
-        let inspection = self.connectors.inspect(key, known);
-        inspection
-            .opened
-            .as_ref()
-            .and_then(|opened| opened.source())
-            == Some(config)
     }
 
     /// Starts a new generation of a source. Whichever node is selected for it polls at once, and a poll in progress is

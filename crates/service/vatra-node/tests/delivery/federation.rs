@@ -126,6 +126,11 @@ impl Federation {
         self.machines[index].running.as_ref().unwrap().0.handle()
     }
 
+    /// Returns the directory of a node.
+    pub(crate) fn dir(&self, index: usize) -> &Path {
+        &self.machines[index].dir
+    }
+
     pub(crate) fn author(&self) -> NodeHandle {
         self.node(self.site_size())
     }

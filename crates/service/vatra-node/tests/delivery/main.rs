@@ -27,6 +27,7 @@ mod restrictions;
 mod ringing;
 mod scenarios;
 mod sinks;
+mod site_file;
 mod site_loss;
 mod sources;
 mod storms;
