@@ -84,6 +84,7 @@ mod secrecy;
 mod sharing;
 mod sink_trust;
 mod site;
+mod site_file;
 mod site_lab;
 mod site_state;
 mod sneakernet;

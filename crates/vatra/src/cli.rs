@@ -44,6 +44,7 @@ mod sealing_keys;
 mod shell;
 mod signing;
 mod sink;
+mod site;
 mod source;
 mod status;
 mod subscription;
@@ -104,6 +105,9 @@ enum Command {
     /// Prints `put` for each saved record, `put` and `delete` for each change, and `synced` when the copy first equals
     /// the node. To fail over, list the addresses of all nodes of the site in --api or VATRA_API, separated by commas.
     Mirror(mirror::MirrorArgs),
+    /// Export, compare and apply the file that declares the site's sinks and sources.
+    #[command(subcommand)]
+    Site(site::SiteCommand),
     /// Manage the site's named subscriptions.
     #[command(subcommand)]
     Subscription(subscription::SubscriptionCommand),
@@ -262,6 +266,7 @@ fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
         Command::Tail(args) => tail::run(&args, &target, &mut out)?,
         Command::Mirror(args) => mirror::run(&args, &target, &mut out)?,
         Command::Subscription(command) => subscription::run(command, &target.connect()?, &mut out)?,
+        Command::Site(command) => site::run(command, &target, &mut out)?,
         Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
         Command::Source(command) => source::run(command, &target.connect()?, &mut out)?,
         Command::Inbox(command) => inbox::run(command, &target.connect()?, &mut out)?,

@@ -26,6 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &[
             "tail",
             "mirror",
+            "site",
             "subscription",
             "sink",
             "source",

@@ -355,6 +355,9 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     check_listeners(&config)?;
     check_admitted(&config)?;
     check_sealing_keys(&config)?;
+    if let Some(failure) = config.declared.as_ref().and_then(|it| it.failure.as_ref()) {
+        anyhow::bail!("node.site_file: {failure}");
+    }
 
     if config.api.file_tokens.is_supplied && config.api.file_tokens.tokens.is_empty() {
         let path = config.api.file_tokens.path.display();

@@ -1,6 +1,7 @@
 //! Tests of the client commands against a fake API server.
 
 mod fake_node;
+mod site;
 
 use std::fs;
 use std::path::Path;
