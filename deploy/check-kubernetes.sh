@@ -242,6 +242,27 @@ create_pager() {
     --allow-private --tlp amber --whole --api "$(api_of "$1")"
 }
 
+declare_site() {
+  cat >site/site.toml <<'CONF'
+[sink.pager]
+kind = "webhook"
+preset = "ntfy"
+url = "https://10.42.0.1:8443/duty"
+ca = { file = "../ca.crt" }
+allow_private = true
+tlp = "amber"
+whole = true
+attention = { escalate_seconds = 300 }
+CONF
+  follow "Declare the sinks and sources"
+
+  # The running nodes must load a changed ConfigMap.
+  apply --set 'siteFile=[source.absent]'
+  wait_until prints declared-missing in_pod kyiv-1 doctor
+  apply
+  for node in "${nodes[@]}"; do wait_until prints '^HEALTHY' in_pod "$node" status; done
+}
+
 reject_invalid_values() {
   upload all-keys ua-keys/*.key
   prints "/nodes.*must be one of 1, 3" apply --set nodes=2
@@ -382,6 +403,7 @@ check_kubernetes() {
   # This watch would also notice that a procedure loses the probes of an earlier one.
   start_watch all
   procedure "invalid values" without_restart reject_invalid_values
+  procedure "declare the site" declare_site
   procedure "change a setting" change_setting
   procedure "upgrade" follow "Upgrade"
   procedure "renew the certificate" renew_certificate

@@ -21,6 +21,8 @@ services:
         source: /var/lib/vatra/${VATRA_NODE}
         target: /var/lib/vatra/node
         bind: {create_host_path: false}
+      # For the site file. A mounted directory, unlike a mounted file, follows a replacement of that file.
+      - /etc/vatra:/etc/vatra:ro
       # The image has no CA certificates, which sinks, sources and single sign-on need.
       - /etc/ssl/certs/ca-certificates.crt:/etc/ssl/certs/ca-certificates.crt:ro
     read_only: true

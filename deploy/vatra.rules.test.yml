@@ -155,6 +155,7 @@ tests:
     input_series:
       - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="pager-stopped", severity="critical"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="declared-missing", severity="critical"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="sink-failing", severity="warning"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="dead-letters", severity="warning"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="feed-stopped", severity="warning"}', values: '1x25'}
@@ -164,6 +165,7 @@ tests:
         eval_time: 1m
         exp_samples: &delivery
           - {labels: '{alertname="VatraDeliveryStopped", severity="critical", instance="pl-1", code="pager-stopped"}', value: 1}
+          - {labels: '{alertname="VatraPagerMissing", severity="critical", instance="pl-1", code="declared-missing"}', value: 1}
           - {labels: '{alertname="VatraDeliveryStopped", severity="critical", instance="pl-1", code="sink-failing"}', value: 1}
           - {labels: '{alertname="VatraDeliveryIncomplete", severity="warning", instance="pl-1", code="dead-letters"}', value: 1}
           - {labels: '{alertname="VatraFeedStopped", severity="warning", instance="pl-1", code="feed-stopped"}', value: 1}

@@ -39,7 +39,7 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"clock|store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped|alarms-refused"} > 0
+        expr: vatra_finding{severity="critical", code!~"clock|store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|declared-missing|delivery-late|feed-stopped|alarms-refused"} > 0
         for: 30s
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: "A {{ if eq $labels.code \"pager-stopped\" }}pager{{ else }}sink{{ end }} at the site of {{ $labels.instance }} is receiving no alerts"
           description: "Run `vatra sink list --dir DIR` for the cause. Undelivered alerts remain in the store."
+      - alert: VatraPagerMissing
+        expr: vatra_finding{code="declared-missing", severity="critical"} > 0
+        for: 30s
+        annotations:
+          summary: "The site of {{ $labels.instance }} lacks a pager that its site file declares"
+          description: "Run `vatra site apply` with the site file. Until then, follow urgent alerts in the console."
       # The finding appears after 45 seconds, which leaves no time for a `for`.
       - alert: VatraDeliveryLate
         expr: vatra_finding{code="delivery-late"} > 0

@@ -313,9 +313,7 @@ def paging():
 
     gateway = http.server.HTTPServer(("127.0.0.1", 0), Gateway)
     threading.Thread(target=gateway.serve_forever, daemon=True).start()
-    words["https://ntfy.cert.example/duty"] = (
-        f"http://127.0.0.1:{gateway.server_port}/duty"
-    )
+    topic = f"http://127.0.0.1:{gateway.server_port}/duty"
 
     desk = sh(
         f"vatra contact add --name Desk --role duty-officer --tlp green --json {KYIV}"
@@ -323,8 +321,13 @@ def paging():
     words["DESK"] = json.loads(desk)["id"]
     for officer in ("Olena Koval", "Taras Bondar"):
         sh(f"vatra contact add --name '{officer}' --tlp green {KYIV}")
-    recipients = next(text for text in blocks("paging.md", "text") if " = " in text)
-    pathlib.Path("recipients.txt").write_text(recipients)
+    os.makedirs("site/secrets")
+    declaration = blocks("paging.md", "toml")[0]
+    pathlib.Path("site/site.toml").write_text(
+        declaration.replace("https://ntfy.cert.example/duty", topic)
+    )
+    for officer in ("olena", "taras"):
+        pathlib.Path(f"site/secrets/{officer}.topic").write_text(f"{officer}-7f3k\n")
     pathlib.Path("rota.ics").write_text(
         "BEGIN:VCALENDAR\nBEGIN:VEVENT\nUID:1\nSUMMARY:Olena Koval\n"
         "DTSTART:20260105T080000Z\nDURATION:P7D\nRRULE:FREQ=WEEKLY\n"
@@ -334,6 +337,41 @@ def paging():
     play("paging.md")
     assert pages, "the test page did not arrive"
     sh(f"vatra sink remove pager {KYIV}")
+
+    pages.clear()
+    site_file(topic)
+    assert len(pages) >= 2, "a test page did not arrive"
+
+
+def site_file(topic: str) -> None:
+    """Plays the page about the site file. Its source is the gateway of `topic`, and its site loses only the pager."""
+    declaration, setting = blocks("site-file.md", "toml")
+    declaration = re.sub(r'https://www\.cisa\.gov[^"]+', topic, declaration)
+    pathlib.Path("site/site.toml").write_text(declaration)
+    for secret in ("pager.url", "cisa.url"):
+        pathlib.Path("site/secrets", secret).write_text(f"{topic}\n")
+
+    config = NODES / "kyiv-1/node.toml"
+    setting = setting.strip().replace("/etc/vatra", str(NODES / "kyiv-1")) + "\n"
+
+    def supply_file() -> None:
+        (NODES / "kyiv-1/site.toml").write_text(declaration)
+        config.write_text(config.read_text().replace("[node]\n", f"[node]\n{setting}"))
+
+    def lose_pager() -> None:
+        sh(f"vatra sink remove pager {KYIV}")
+        sh(f"vatra doctor {KYIV} | grep declared-missing")
+
+    play(
+        "site-file.md",
+        {"node reload": supply_file, "systemctl enable": lose_pager},
+        unhealthy=["site diff", "vatra doctor", "vatra status"],
+    )
+    sh(f"vatra site diff site/site.toml {KYIV}")
+
+    config.write_text(config.read_text().replace(setting, ""))
+    sh(f"vatra node reload {KYIV}; vatra source remove cisa {KYIV}")
+    sh(f"vatra sink remove pager {KYIV}; vatra subscription remove archive {KYIV}")
 
 
 def roster_tables():

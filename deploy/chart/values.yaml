@@ -38,6 +38,10 @@ secrets:
 # The settings of every node's node.toml, such as {log: {level: debug}}. See docs/reference/configuration.md.
 config: {}
 
+# The text of the site file, without its secrets. The nodes report the entries that the site lacks, and load a changed file
+# without a restart. The chart does not apply it. See docs/operations/site-file.md.
+siteFile: ""
+
 # Environment variables of the node, such as {SSL_CERT_FILE: node/secrets/ca.pem}.
 env: {}
 

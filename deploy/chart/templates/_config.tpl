@@ -22,8 +22,13 @@
 {{- $peers = append $peers (dict "certificate" (get $certificates $sibling) "address" $address) }}
 {{- end }}
 
+{{- $node := dict "name" $pod "member" $values.member "site" $values.site "certificate" (get $certificates $pod) }}
+{{- if $values.siteFile }}
+{{- $_ := set $node "site_file" "site/site.toml" }}
+{{- end }}
+
 {{- $own := dict
-  "node" (dict "name" $pod "member" $values.member "site" $values.site "certificate" (get $certificates $pod))
+  "node" $node
   "mesh" (dict "listen" "0.0.0.0:4100")
   "api" (dict "listen" "127.0.0.1:4101" "tokens_file" "tokens/tokens.toml" "tls" $tls)
   "peer" $peers }}

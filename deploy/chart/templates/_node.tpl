@@ -40,6 +40,9 @@ volumeMounts:
   - {name: tokens, mountPath: /srv/vatra/node/tokens, readOnly: true}
   - {name: sealing, mountPath: /srv/vatra/node/sealing, readOnly: true}
   - {name: tls, mountPath: /srv/vatra/node/tls, readOnly: true}
+  {{- if $values.siteFile }}
+  - {name: config, mountPath: /srv/vatra/node/site, readOnly: true}
+  {{- end }}
   {{- if $values.secrets.clientCa }}
   - {name: client-ca, mountPath: /srv/vatra/node/client-ca, readOnly: true}
   {{- end }}

@@ -12,6 +12,9 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data:
   {{- include "vatra.config" . | trim | nindent 2 }}
+  {{- with .Values.siteFile }}
+  site.toml: {{ quote . }}
+  {{- end }}
 ---
 apiVersion: batch/v1
 kind: Job

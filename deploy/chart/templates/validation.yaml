@@ -19,7 +19,7 @@
 {{- end }}
 
 {{- range $key, $remedy := dict
-  "node" "set member, site and identities"
+  "node" "set member, site, identities and siteFile"
   "mesh.listen" "the Services use port 4100"
   "mesh.tls" "the Services have no port for it"
   "api.listen" "the probes use port 4101"
