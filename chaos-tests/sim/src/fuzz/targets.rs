@@ -487,8 +487,14 @@ fn import(bytes: &[u8]) {
                 continue;
             };
             assert_eq!(draft.check(), Ok(()));
-            // Indicators that exceed the size of one change are stored in separate parts, so exclude them here.
             draft.indicators.clear();
+            draft
+                .clone()
+                .into_creates(seeds::member(), [0; 16])
+                .expect("an imported draft must be valid");
+
+            // Only indicators and translations may need further changes.
+            draft.translations.clear();
             draft
                 .into_create(seeds::member(), [0; 16])
                 .expect("an imported draft must fit in one change");

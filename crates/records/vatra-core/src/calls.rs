@@ -87,8 +87,9 @@ impl ChangeGroup {
     /// Divides an operation's changes into groups, some of which may be empty.
     ///
     /// The alert goes first, and its parts are sent no more urgently than routine, or bulk for a file. Parts are large
-    /// and must not delay other urgent alerts on a low-bandwidth link.
-    fn split(writes: Writes) -> Vec<ChangeGroup> {
+    /// and must not delay other urgent alerts on a low-bandwidth link. The same applies to the translations that
+    /// did not fit in the first change.
+    fn split(mut writes: Writes) -> Vec<ChangeGroup> {
         let parts_class = if writes.is_upload() {
             Class::Bulk
         } else {
@@ -100,6 +101,12 @@ impl ChangeGroup {
             is_secondary: true,
             kept_fields: Vec::new(),
         };
+
+        let can_wait =
+            |change: &mut Change| matches!(change, Change::Edit(edit) if edit.can_wait());
+        if !writes.own.is_empty() {
+            writes.parts.extend(writes.own.extract_if(1.., can_wait));
+        }
 
         let own = ChangeGroup {
             class: writes.class,
@@ -193,7 +200,8 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome of a repeated create. `missing_parts` are the parts that the first attempt failed to store.
+    /// Returns the outcome of a repeated create. `missing_parts` are the parts and continuations that the first attempt
+    /// failed to store.
     ///
     /// For `versions`, see [`Writes::versions`].
     pub(crate) fn repeated(
@@ -674,10 +682,7 @@ impl NodeCore {
                 class,
                 ..
             } if options.versions.is_none() => {
-                let mut writes = Writes {
-                    parts: parts.into_iter().map(Change::Create).collect(),
-                    ..Writes::one(class, Change::Create(*create))
-                };
+                let mut writes = Writes::creation(self.me.member, class, *create, parts);
                 self.record_publication(&mut writes);
                 Ok(Outcome::Writes(writes))
             }

@@ -54,6 +54,7 @@ pub mod boot;
 mod budget;
 mod calls;
 mod commit;
+mod continuations;
 pub mod cutoff;
 mod deletion;
 mod disk;

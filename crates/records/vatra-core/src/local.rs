@@ -20,6 +20,7 @@ use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
 use crate::NotAdmitted;
+use crate::continuations::core_edits;
 use crate::{ReaddressParams, Upload};
 
 /// The client's identity and permissions, and the precondition of a call.
@@ -478,11 +479,7 @@ pub(crate) fn patch_writes(
     let changes = patch
         .into_changes(editor.member, alert, parts)
         .map_err(LocalError::Invalid)?;
-    let edits = changes
-        .core
-        .into_iter()
-        .map(|ops| edit(record, editor, SectionId::Core, ops).map(Change::Edit));
-    let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
+    let own = core_edits(record, editor, changes.core)?;
 
     // Every change to a part also changes the core section, so an empty `own` means that nothing changed.
     Ok((!own.is_empty()).then_some(Writes {

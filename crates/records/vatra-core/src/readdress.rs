@@ -190,6 +190,8 @@ impl NodeCore {
         draft.tlp = request.tlp.unwrap_or(alert.tlp);
         draft.supersedes = vec![alert.id];
 
+        // Edits can append more entries to a timeline than one request may have.
+        let earlier_entries = std::mem::take(&mut draft.timeline);
         draft
             .timeline
             .extend(request.reason.map(|entry| TimelineEntry {
@@ -197,6 +199,8 @@ impl NodeCore {
                 ..entry
             }));
         draft.check().map_err(LocalError::Invalid)?;
+        draft.timeline.splice(..0, earlier_entries);
+
         let mut class = draft.class();
         let tlp = draft.tlp;
 
@@ -232,10 +236,13 @@ impl NodeCore {
 
             let written = self.existing_write(snapshot, new, id.created)?;
             let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
+            let continuations = create.split_off_continuations(member);
+            let stored = self.stored_continuations(snapshot, new)?;
             let missing_parts = parts
                 .into_iter()
                 .filter(is_lost)
                 .map(Change::Create)
+                .chain(stored.missing(continuations))
                 .collect();
 
             // The first attempt may have failed to raise the originals.
@@ -268,10 +275,9 @@ impl NodeCore {
         superseded.extend(writes.into_iter().flat_map(|writes| writes.own));
 
         Ok(Outcome::Writes(Writes {
-            parts: parts.into_iter().map(Change::Create).collect(),
             kept_fields: left_out,
             versions: superseded,
-            ..Writes::one(class, Change::Create(create))
+            ..Writes::creation(member, class, create, parts)
         }))
     }
 }

@@ -19,7 +19,7 @@ use crate::upsert::field_of;
 impl NodeCore {
     /// Adds to the `writes` with which a person creates an alert that its owner knows it, if it has other writers.
     pub(crate) fn record_publication(&self, writes: &mut Writes) {
-        let [Change::Create(create)] = writes.own.as_slice() else {
+        let [Change::Create(create), ..] = writes.own.as_slice() else {
             return;
         };
 

@@ -4,6 +4,7 @@ mod catch_up;
 mod confidentiality;
 mod durability;
 mod labels;
+mod large_alerts;
 mod other_members;
 mod priority;
 mod quota;

@@ -8,7 +8,7 @@ use vatra_record::{Record, SourceChanges};
 use vatra_schema::alert_elements::{SourceState, write_element};
 use vatra_schema::brief::is_brought_forward;
 use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, TLP, Value, record_id};
-use vatra_schema::draft::{Placement, SOURCE_STATES, split_edits};
+use vatra_schema::draft::{Placement, SOURCE_STATES, fits_one_change, split_edits};
 use vatra_schema::enums::AlertKind;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, SectionId};
@@ -16,6 +16,7 @@ use vatra_store::{IdRow, Snapshot};
 
 use crate::NodeCore;
 use crate::calls::Outcome;
+use crate::continuations::core_edits;
 use crate::indicators::{INDICATOR_SETS, SourceIndicators, is_indicator_op, placement};
 use crate::local::{
     CallOptions, LocalError, LocalOp, UpsertOptions, Writes, check_open, check_source,
@@ -92,7 +93,7 @@ impl NodeCore {
                 _,
             ) => {
                 let missing_parts =
-                    self.check_repeated_create(snapshot, id, view, &create, parts)?;
+                    self.check_repeated_create(snapshot, id, view, *create, parts)?;
                 let written = self.existing_write(snapshot, record, id.created)?;
                 Ok(Outcome::repeated(written, class, missing_parts, Vec::new()))
             }
@@ -154,7 +155,8 @@ impl NodeCore {
 
         let is_repeat = is_current_state(alert, &state);
         if is_repeat {
-            // Only the indicators are compared again. Version 0.1.0 and concurrent imports can leave them wrong.
+            // The indicators are compared again, because version 0.1.0 and concurrent imports can leave them wrong. So is
+            // the content of a large version, whose first import may have been interrupted.
             let may_repair = options.only.is_none()
                 && check_open(alert).is_ok()
                 && check_source(alert, state.source.as_deref(), options.takes_over).is_ok();
@@ -200,7 +202,11 @@ impl NodeCore {
 
         let (mut changes, parts) = self.merge_version(snapshot, &loaded, alert, version, filter)?;
         if is_repeat {
-            changes.ops.retain(is_indicator_op);
+            let is_large = !fits_one_change(&create.ops);
+            let is_content = |op: &Op| ![TLP, "status"].contains(&field_of(op));
+            changes
+                .ops
+                .retain(|op| is_indicator_op(op) || (is_large && is_content(op)));
             changes.kept.clear();
         }
 
@@ -226,12 +232,13 @@ impl NodeCore {
         }
 
         // The state orders concurrent imports.
-        let mut own = Vec::new();
-        for mut ops in edits {
+        for ops in &mut edits {
             ops.push(state_op.clone());
-            let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
-            own.push(change.with_initiator(Initiator::Import));
         }
+        let own = core_edits(&loaded, self.editor(), edits)?
+            .into_iter()
+            .map(|change| change.with_initiator(Initiator::Import))
+            .collect();
         let parts = parts
             .into_iter()
             .map(|change| with_op(change, &state_op).with_initiator(Initiator::Import))
@@ -343,18 +350,29 @@ impl NodeCore {
         }))
     }
 
-    /// Checks that an idempotency key is repeated with the same content. Returns the parts that the first attempt failed
-    /// to store.
+    /// Checks that an idempotency key is repeated with the same content. Returns the parts and continuations that the
+    /// first attempt failed to store.
     fn check_repeated_create(
         &self,
         snapshot: &Snapshot,
         id: IdRow,
         view: &View,
-        create: &Create,
+        mut create: Create,
         parts: Vec<Create>,
     ) -> Result<Vec<Change>, LocalError> {
         let is_idempotent = matches!(create.id_seed, IdSeed::Nonce(_));
-        if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
+        let continuations = create.split_off_continuations(self.me.member);
+        let mut is_same = self.was_created_with(snapshot, id, &create.ops)?;
+
+        let mut missing_parts = Vec::new();
+        if is_same && !continuations.is_empty() {
+            let stored = self.stored_continuations(snapshot, view.id())?;
+            is_same = stored.are_among(&continuations);
+            if is_same {
+                missing_parts.extend(stored.missing(continuations));
+            }
+        }
+        if is_idempotent && !is_same {
             return Err(LocalError::KeyReused);
         }
 
@@ -362,7 +380,6 @@ impl NodeCore {
             .as_alert()
             .map(AlertView::active_parts)
             .unwrap_or_default();
-        let mut missing_parts = Vec::new();
         for part in parts {
             let part_id = record_id(self.me.member, &part);
             if let Some(id) = snapshot.id(part_id)?

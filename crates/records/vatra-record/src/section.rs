@@ -331,13 +331,25 @@ impl Section {
         let heads = graph
             .member_heads()
             .into_iter()
-            .map(|head| &*graph.nodes[head]);
-        let deps = Section::newest_deps(heads.filter(|head| head.author == editor.member));
+            .map(|head| &*graph.nodes[head])
+            .filter(|head| head.author == editor.member);
+        let deps = Section::newest_deps(heads.clone());
+        let indexes: Vec<usize> = deps.iter().filter_map(|dep| graph.find(dep)).collect();
+        let depth = graph.depth_after(&indexes);
+
+        // A large request leaves more heads than an edit can list. The others would be concurrent with it, and dispute an
+        // ending. An entry for a head that is as deep as the edit could cover the edit itself.
+        let unlisted = heads.filter(|head| !deps.contains(&head.id) && head.depth < depth);
+        let unlisted = Vec::from_iter(unlisted);
+        let vector_of = |nodes: Vec<&Node>| {
+            let vector = join(nodes.into_iter().map(|node| (node.actor, node.depth)));
+            Vec::from_iter(vector.into_iter().take(CHANGE_SEEN_MAX))
+        };
         if !is_shared {
-            return (deps, Seen::default());
+            let actors = vector_of(unlisted);
+            return (deps, Seen { series: 0, actors });
         }
 
-        let indexes: Vec<usize> = deps.iter().filter_map(|dep| graph.find(dep)).collect();
         let inherited = join(
             graph
                 .marked(&graph.ancestors(&indexes))
@@ -345,17 +357,12 @@ impl Section {
                 .copied(),
         );
         let unseen = graph
-            .nodes
             .iter()
             .filter(|node| node.author != editor.member && !node.is_in(&inherited));
-        let actors = join(unseen.map(|node| (node.actor, node.depth)))
-            .into_iter()
-            .take(CHANGE_SEEN_MAX)
-            .collect();
+        let actors = vector_of(unseen.chain(unlisted).collect());
 
         // A malicious co-writer can claim to have seen changes that do not exist yet. Avoid the actors that it names.
         let claimed = join(graph.nodes.iter().flat_map(|node| &node.seen).copied());
-        let depth = graph.depth_after(&indexes);
         let mut series = editor.incarnation.0;
         while claimed
             .get(&ActorId::derive(&editor.node, series))

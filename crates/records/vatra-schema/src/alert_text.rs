@@ -43,8 +43,7 @@ impl<'a> AlertText<'a> {
     }
 
     fn is_english(&self) -> bool {
-        let language = self.lang.and_then(|tag| tag.split('-').next());
-        language.is_some_and(|language| language.eq_ignore_ascii_case("en"))
+        self.lang.is_some_and(is_english)
     }
 
     /// Returns the 16 hexadecimal digits by which a translation names the text that it was made from.
@@ -60,4 +59,11 @@ impl<'a> AlertText<'a> {
         }
         hex::encode(&hash.finalize()[..8])
     }
+}
+
+/// Returns whether the language `tag` names a variety of English.
+#[must_use]
+pub fn is_english(tag: &str) -> bool {
+    let language = tag.split('-').next();
+    language.is_some_and(|language| language.eq_ignore_ascii_case("en"))
 }

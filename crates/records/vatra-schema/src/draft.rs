@@ -15,16 +15,17 @@ mod parts;
 mod patched;
 mod response;
 mod rules;
+mod split;
 
 pub use alert::AlertDraft;
 pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};
-pub use ops::split_edits;
 pub use parts::{
     AlertChanges, AlertCreates, Placement, SOURCE_STATES, StoredPart, patch_indicators,
 };
 pub use patched::{Patched, SetPatch};
 pub use response::{AcknowledgementDraft, CommentDraft, ResponseDraft};
+pub use split::{fits_one_change, split_edits};
 
 #[cfg(test)]
 mod tests;

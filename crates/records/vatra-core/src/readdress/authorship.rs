@@ -13,6 +13,7 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::view::{AlertView, View};
 use vatra_store::Snapshot;
 
+use crate::continuations::is_initial;
 use crate::local::LocalError;
 
 /// Maximum number of alerts in a chain of copies whose authorship is traced.
@@ -84,8 +85,13 @@ impl OwnContent {
                     continue;
                 }
 
-                let ops = match entry.change(index)? {
-                    Change::Create(create) if !copied.contains(&record) => create.ops,
+                let change = entry.change(index)?;
+                if copied.contains(&record) && is_initial(&entry, &change, link.alert.owner) {
+                    continue;
+                }
+
+                let ops = match change {
+                    Change::Create(create) => create.ops,
                     Change::Edit(edit) if edit.section == SectionId::Core => edit.ops,
                     _ => continue,
                 };
@@ -193,7 +199,7 @@ fn own_lines(
     for (entry, index) in views.changes_of(snapshot, alert.id)? {
         let id = entry.change_id(index);
         let change = entry.change(index)?;
-        if matches!(change, Change::Create(_)) {
+        if is_initial(&entry, &change, alert.owner) {
             if link.inherited.is_some() {
                 continue;
             }
@@ -302,9 +308,13 @@ pub(super) fn chain_of_copies(
         && let Some(alert) = next.take()
     {
         let mut inherited = Record::new(alert.id);
+        let mut continuations = Vec::new();
         for (entry, index) in views.changes_of(snapshot, alert.id)? {
             let change = entry.change(index)?;
             let Some(FollowUp::Copy { original, .. }) = FollowUp::of_copy(alert.id, &change) else {
+                if matches!(change, Change::Edit(_)) && is_initial(&entry, &change, alert.owner) {
+                    continuations.push((entry, index, change));
+                }
                 continue;
             };
 
@@ -314,6 +324,11 @@ pub(super) fn chain_of_copies(
             {
                 next = Some(*earlier);
             }
+        }
+
+        // Without the create of a copy, these give the record no view.
+        for (entry, index, change) in &continuations {
+            inherited.apply(entry.authored(*index, change));
         }
 
         let inherited = inherited.view().and_then(|view| view.as_alert().cloned());

@@ -67,6 +67,8 @@ impl ImportHistory {
                         let writes = edit.ops.iter().filter_map(write_of);
                         if edit.initiator == Initiator::Import {
                             history.imported.extend(writes);
+                        } else if edit.is_continuation() && entry.origin.member == alert.owner {
+                            created.extend(writes);
                         } else {
                             history.edited.extend(writes.map(|(key, _)| key));
                         }

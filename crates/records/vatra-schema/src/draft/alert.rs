@@ -21,7 +21,7 @@ use crate::alert_text::AlertText;
 use crate::area::Area;
 use crate::change::{Create, IdSeed, RecordKind, Value};
 use crate::check::{self, CheckResult};
-use crate::draft::ops::Ops;
+use crate::draft::ops::{Ops, check_fit};
 use crate::draft::parts::{AlertCreates, split_create};
 use crate::draft::patched::set_if_some;
 use crate::draft::{AlertPatch, Patched, SetPatch, json, rules};
@@ -520,13 +520,14 @@ impl AlertDraft {
         }
     }
 
-    /// Converts the draft to a single create, for an alert that needs no parts.
+    /// Converts the draft to a single create, for an alert that needs neither parts nor continuations.
     ///
     /// # Errors
-    /// Fails like [`AlertDraft::into_creates`], and also if the indicators do not fit in one change.
+    /// Fails like [`AlertDraft::into_creates`], and also if the alert does not fit in one change.
     pub fn into_create(self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, FieldError> {
         let count = self.indicators.len();
         let creates = self.into_creates(owner, nonce)?;
+        check_fit(&creates.alert.ops)?;
         if creates.parts.is_empty() {
             return Ok(creates.alert);
         }
@@ -544,8 +545,8 @@ impl AlertDraft {
     /// `nonce` must be random. It is ignored if the draft has an external id.
     ///
     /// # Errors
-    /// Returns an error if the writers do not include `owner`, a set has duplicate elements, or the fields other than
-    /// indicators do not fit in one change.
+    /// Returns an error if the writers do not include `owner`, a set has duplicate elements, a value does not fit in
+    /// one change, or the alert exceeds the limit of a section.
     pub fn into_creates(
         self,
         owner: MemberCode,

@@ -18,8 +18,9 @@ use crate::area::Area;
 use crate::brief::{adds_restriction, is_brought_forward};
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
-use crate::draft::ops::{Ops, check_fit, enum_value, split_edits, time_value};
+use crate::draft::ops::{Ops, enum_value, time_value};
 use crate::draft::parts::{AlertChanges, Placement, StoredPart, patch_indicators};
+use crate::draft::split::{check_values, split_edits};
 use crate::draft::{Patched, SetPatch, json, rules};
 use crate::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::fields::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
@@ -424,8 +425,8 @@ impl AlertPatch {
     ///
     /// # Errors
     /// Returns an error if a set has duplicate elements or would exceed its limit, if no sector would remain, if a
-    /// real alert would get the title of an exercise, if a note would get indicators, or if the fields other than
-    /// indicators do not fit in one change.
+    /// real alert would get the title of an exercise, if a note would get indicators, or if a value does not fit
+    /// in one change.
     pub fn into_changes(
         self,
         member: MemberCode,
@@ -537,7 +538,7 @@ impl AlertPatch {
         ops.patched_keys("related", texts_of(&related), &texts(&view.related))?;
         ops.patched_keys("actions", texts_of(&actions), &texts(&view.actions))?;
         let mut core = ops.into_all();
-        check_fit(&core)?;
+        check_values(&core)?;
 
         let parts = patch_indicators(
             member,

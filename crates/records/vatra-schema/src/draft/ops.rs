@@ -9,7 +9,7 @@ use vatra_protocol::time::WallMs;
 
 use crate::ErrorCode;
 use crate::alert_elements::{Keyed, write_element};
-use crate::change::{Op, TLP, Value};
+use crate::change::{Op, Value};
 use crate::check::CheckResult;
 use crate::draft::{Patched, SetPatch, rules};
 
@@ -278,27 +278,6 @@ pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
     }
 
     batches
-}
-
-/// Splits operations, in order, into edits that leave room for the source state and the wall-clock time.
-///
-/// The edits can arrive in any order, so each of them repeats a label that the operations assign.
-#[must_use]
-pub fn split_edits(ops: Vec<Op>) -> Vec<Vec<Op>> {
-    let is_label = |op: &&Op| matches!(op, Op::Set { field, .. } if field == TLP);
-    let label = ops.iter().rfind(is_label).cloned();
-    let Some(label) = label.filter(|_| check_fit(&ops).is_err()) else {
-        return split_batches(ops, OPS_MAX);
-    };
-
-    let mut edits = split_batches(ops, OPS_MAX - 1);
-    for edit in &mut edits {
-        if !edit.contains(&label) {
-            edit.push(label.clone());
-        }
-    }
-
-    edits
 }
 
 pub(super) fn enum_value(value: impl ToString) -> Value {

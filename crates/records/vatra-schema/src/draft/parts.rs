@@ -18,7 +18,8 @@ use crate::change::{
 };
 use crate::check;
 use crate::draft::SetPatch;
-use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
+use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, op_bytes, split_batches};
+use crate::draft::split::{can_wait, check_total, check_values, fits_one_change};
 use crate::enums::Tlp;
 use crate::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
 use crate::part::{PartName, PartRef};
@@ -40,7 +41,7 @@ const PART_HISTORY_RESERVE: usize = 4096;
 /// The creates that make up a new alert. All must be written, starting with the alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertCreates {
-    /// Create of the alert itself.
+    /// Create of the alert itself. It may need [continuations](Create::split_off_continuations).
     pub alert: Create,
     /// Creates of its parts. Empty for most alerts.
     pub parts: Vec<Create>,
@@ -51,8 +52,7 @@ pub struct AlertCreates {
 pub struct AlertChanges {
     /// Operations for successive edits of the core section, all with the same dependencies.
     ///
-    /// Only a patch with very many indicators needs more than one edit. The first edit touches every field that
-    /// changes.
+    /// Only a large patch needs more than one edit: see [`split_edits`](crate::draft::split_edits).
     pub core: Vec<Vec<Op>>,
     /// Creates and edits of parts.
     pub parts: Vec<Change>,
@@ -103,22 +103,18 @@ pub(super) fn split_create(
     owner: MemberCode,
     mut alert: Create,
 ) -> Result<AlertCreates, FieldError> {
-    let Err(too_large) = check_fit(&alert.ops) else {
+    if fits_one_change(&alert.ops) {
         return Ok(AlertCreates {
             alert,
             parts: Vec::new(),
         });
-    };
+    }
 
     let ops = std::mem::take(&mut alert.ops);
     let (mut indicators, others): (Vec<Op>, Vec<Op>) = ops
         .into_iter()
         .partition(|op| matches!(op, Op::Add { set, .. } if set == INDICATORS));
-    if indicators.is_empty() {
-        return Err(too_large);
-    }
-
-    check_fit(&others)?;
+    check_values(&others)?;
 
     // Record the source state in the parts too, so that a later import can be compared against the whole alert.
     let source_state = others
@@ -126,9 +122,14 @@ pub(super) fn split_create(
         .find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES))
         .cloned();
 
-    let mut bytes = PARTS_BYTES + others.iter().map(op_bytes).sum::<usize>();
+    // Translations that follow in continuations take no room from the first indicators.
+    let has_continuations = !fits_one_change(&others);
+    let beside = others
+        .iter()
+        .filter(|op| !(has_continuations && can_wait(op)));
+    let mut bytes = PARTS_BYTES + beside.clone().map(op_bytes).sum::<usize>();
     let capacity = OPS_MAX
-        .saturating_sub(others.len() + 1)
+        .saturating_sub(beside.count() + 1)
         .min(INDICATORS_FIRST);
     let fits = |op: &&Op| {
         bytes += op_bytes(op);
@@ -153,8 +154,10 @@ pub(super) fn split_create(
         part.initiator = alert.initiator;
     }
 
-    alert.ops.push(part_counts_op(owner, &counts));
-    check_fit(&alert.ops)?;
+    if !parts.is_empty() {
+        alert.ops.push(part_counts_op(owner, &counts));
+    }
+    check_total(&alert.ops)?;
     Ok(AlertCreates { alert, parts })
 }
 

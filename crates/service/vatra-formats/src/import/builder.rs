@@ -10,7 +10,7 @@ use vatra_protocol::{Class, FieldError, MemberCode, WallMs};
 use vatra_schema::alert_elements::{
     Element, Indicator, Keyed, Reference, TimelineEntry, Translation, write_element,
 };
-use vatra_schema::alert_text::AlertText;
+use vatra_schema::alert_text::{AlertText, is_english};
 use vatra_schema::area::Area;
 use vatra_schema::check;
 use vatra_schema::draft::AlertDraft;
@@ -635,7 +635,7 @@ impl DraftBuilder {
         ));
     }
 
-    /// Builds the draft with the most generous limits under which everything except the indicators fits into one change.
+    /// Builds the draft with the most generous limits under which it passes [`check_fit`].
     fn shrink_to_fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         let mut limits = Limits {
             areas: FIELD_BYTES_MAX,
@@ -813,7 +813,9 @@ impl Limits {
     }
 }
 
-/// Checks that `draft` fits into one change, together with what the node adds to it.
+/// Checks that `draft` can be stored, and that what a page shows fits into one change together with what the node adds to it.
+///
+/// A warning then arrives in one piece, and only its further translations follow.
 fn check_fit(draft: &AlertDraft) -> Result<(), FieldError> {
     let mut trial = AlertDraft {
         writers: Vec::new(),
@@ -826,6 +828,11 @@ fn check_fit(draft: &AlertDraft) -> Result<(), FieldError> {
         ..draft.clone()
     };
     trial.bind_translations();
+    if !trial.translations.is_empty() {
+        trial.clone().into_creates(placeholder_member(), [0; 16])?;
+        trial.translations.retain(|lang, _| is_english(lang));
+    }
+
     trial.into_create(placeholder_member(), [0; 16]).map(drop)
 }
 

@@ -358,6 +358,31 @@ fn merged_blocks_have_the_highest_urgency() {
 }
 
 #[test]
+fn message_in_every_language_of_the_eu_keeps_all_its_texts() {
+    let languages = "uk bg cs da de el en es et fi fr ga hr hu it lt lv mt nl pl pt ro sk sl sv";
+    let description = "x".repeat(3_000);
+    let blocks = languages.split(' ').map(|lang| {
+        format!(
+            "<info><language>{lang}</language><event>Flood {lang}</event><urgency>Immediate</urgency>\
+             <severity>Severe</severity><description>{description}</description></info>"
+        )
+    });
+    let text = format!(
+        "<alert xmlns='urn:oasis:names:tc:emergency:cap:1.2'><identifier>1</identifier><sender>a</sender>\
+         <sent>2026-11-02T01:00:00Z</sent><status>Actual</status><msgType>Alert</msgType><scope>Public</scope>{}</alert>",
+        String::from_iter(blocks)
+    );
+
+    let draft = draft(text.as_bytes());
+    assert_eq!(draft.translations.len(), 24);
+    let translated = draft.translations.values().map(|it| &it.body);
+    for body in translated.chain([&draft.body]) {
+        assert!(body.as_ref().is_some_and(|it| it.starts_with(&description)));
+    }
+    assert!(draft.into_creates("UA".parse().unwrap(), [0; 16]).is_ok());
+}
+
+#[test]
 fn references_are_read_whatever_separates_them() {
     let cancel = |separator: &str| {
         let references = ["north", "south"]

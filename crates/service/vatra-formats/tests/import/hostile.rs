@@ -24,11 +24,13 @@ fn check(bytes: &[u8], format: Format, defaults: &ImportDefaults) {
             Ok(ImportedItem::Alert(mut draft)) => {
                 assert_eq!(draft.check(), Ok(()));
                 assert_eq!(draft.external_id, Some(imported.external_id));
-                // Indicators that do not fit into one change are split into separate parts.
+                let owner = "UA".parse().expect("a code");
                 draft.indicators.clear();
-                draft
-                    .into_create("UA".parse().expect("a code"), [0; 16])
-                    .expect("fits");
+                draft.clone().into_creates(owner, [0; 16]).expect("valid");
+
+                // Only indicators and translations may need further changes.
+                draft.translations.clear();
+                draft.into_create(owner, [0; 16]).expect("fits");
             }
             Err(problem) => {
                 let text = problem.to_string();

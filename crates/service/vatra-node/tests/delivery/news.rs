@@ -9,8 +9,10 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 
-use crate::federation::{Federation, admin, edit};
+use crate::federation::{Federation, admin, edit, view};
+use crate::gateways::Service;
 use crate::receivers::{Behaviour, DESK, Kind, Receiver};
+use crate::ringing::Desk;
 use crate::{advance, in_paused_time};
 
 const MINUTE_MS: u64 = 60_000;
@@ -125,6 +127,48 @@ async fn acknowledge(federation: &Federation, items: Vec<AttentionItem>) -> usiz
 
 fn open_and_sealed() -> [Value; 2] {
     [Value::Null, json!(["UA", "LT"])]
+}
+
+#[test]
+fn translations_that_follow_their_alert_tell_nobody_again() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let readers = Readers::of_mail_and_chat(&federation).await;
+        let mut desk = Desk::start(federation, Service::PagerDuty, json!({})).await;
+
+        let languages = "bg cs da de el en es et fi fr ga hr hu it lt lv mt nl pl pt ro sk sl sv";
+        let text = |lang| json!({"title": format!("Flood ({lang})"), "body": "x".repeat(3_000)});
+        let translations = Value::from_iter(languages.split(' ').map(|it| (it, text(it))));
+
+        for audience in open_and_sealed() {
+            let fields = json!({"lang": "uk", "translations": translations, "audience": audience});
+            let alert = desk.federation.publish(1, fields).await[0];
+            expect(&readers, Some("SEVERE")).await;
+            let phrase = if audience.is_null() { "Flood (en)" } else { "" };
+            desk.expect_rings(&[phrase]).await;
+
+            let shown = view(&desk.federation.node(0), alert).await.unwrap();
+            assert_eq!(shown["translations"].as_object().unwrap().len(), 24);
+            desk.acknowledge_all().await;
+
+            assert!(
+                edit(
+                    &desk.federation.author(),
+                    alert,
+                    json!({"translations": translations})
+                )
+                .await
+            );
+            expect(&readers, None).await;
+            desk.expect_rings(&[]).await;
+
+            let ending = json!({"translations": translations, "status": "cancelled"});
+            assert!(edit(&desk.federation.author(), alert, ending).await);
+            expect(&readers, Some("CANCELLED")).await;
+            desk.rings().await;
+            desk.acknowledge_all().await;
+        }
+    });
 }
 
 #[test]
