@@ -1,8 +1,9 @@
 //! One poll of a source: comparison of its listing with the inventory.
 
+mod backlog;
 mod rereading;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::enums::Tlp;
 
+use self::backlog::Backlog;
 use self::rereading::Round;
 use crate::cursor::{Cursor, Inventory, Mark, RecoveredItem};
 use crate::document::Document;
@@ -90,6 +92,8 @@ pub struct Source {
     pub(crate) interrupted_listing: Option<Listing>,
     /// The same for a TAXII collection.
     pub(crate) interrupted_transfer: Option<Transfer>,
+    /// The messages of a CAP feed that a rate limit has held back.
+    backlog: Option<Backlog>,
 }
 
 /// The documents that were downloaded, but not yet passed to the consumer.
@@ -144,13 +148,16 @@ impl Source {
             defaults: Arc::new(defaults),
             interrupted_listing: None,
             interrupted_transfer: None,
+            backlog: None,
         })
     }
 
-    /// Returns whether the last poll has left pages that the next poll of this `Source` need not read again.
+    /// Returns whether the last poll has left progress that only the next poll of this `Source` can use.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
-        self.interrupted_listing.is_some() || self.interrupted_transfer.is_some()
+        self.interrupted_listing.is_some()
+            || self.interrupted_transfer.is_some()
+            || self.backlog.is_some()
     }
 
     /// Adds one of the source's active alerts to a new `inventory`.
@@ -247,7 +254,7 @@ impl Source {
 
         let turns = round.map(|round| round.turns(listing, cursor.epoch, inventory));
         let imported = self
-            .import_entries(listing, cursor, inventory, consumer)
+            .import_entries(listing, cursor, inventory, consumer, now)
             .await;
 
         // One document that keeps failing must not hide the corrections of the others.
@@ -362,13 +369,14 @@ impl Source {
         }
     }
 
-    /// Returns the entries to download, those with the fewest failed attempts first, and then the oldest.
+    /// Returns the entries to download: those that overtake a backlog, then those with the fewest failed attempts, each
+    /// oldest first.
     fn changed_entries<'a>(
         &self,
         listing: &'a Listing,
         epoch: u64,
         inventory: &Inventory,
-    ) -> Vec<&'a Entry> {
+    ) -> VecDeque<&'a Entry> {
         let is_wanted = |entry: &&Entry| match inventory.documents.get(&entry.id) {
             Some(known) => known.version != entry.version ^ epoch,
             None => !entry.is_draft && (entry.time.is_none() || entry.time >= self.config.since),
@@ -377,11 +385,19 @@ impl Source {
         // Feeds list their newest entry first, which is the only order that undated entries have.
         let mut entries = Vec::from_iter(listing.entries.iter().rev().filter(is_wanted));
         entries.sort_by_key(|entry| {
-            let known = inventory.documents.get(&entry.id);
-            let attempts = known.map_or(0, |known| known.attempts);
-            (attempts, entry.time.is_none(), entry.time)
+            let turn = if self.overtakes_backlog(entry, inventory) {
+                None
+            } else {
+                Some(attempts_at(entry, inventory))
+            };
+            (turn, entry.time.is_none(), entry.time)
         });
-        entries
+        entries.into()
+    }
+
+    fn overtakes_backlog(&self, entry: &Entry, inventory: &Inventory) -> bool {
+        let backlog = self.backlog.as_ref();
+        backlog.is_some_and(|it| it.yields_to(entry, attempts_at(entry, inventory)))
     }
 
     /// Imports the changed documents. One that fails does not block the others.
@@ -391,6 +407,7 @@ impl Source {
         cursor: &Cursor,
         inventory: &mut Inventory,
         consumer: &mut impl Consumer,
+        now: WallMs,
     ) -> Result<(), PollError> {
         let mut result = Ok(());
         let mut saved_at = Instant::now();
@@ -400,7 +417,8 @@ impl Source {
         let mut has_progressed = false;
         let mut batch = self.batch();
 
-        for entry in self.changed_entries(listing, cursor.epoch, inventory) {
+        let mut unread = self.changed_entries(listing, cursor.epoch, inventory);
+        while let Some(entry) = unread.pop_front() {
             if saved_at.elapsed() >= CHECKPOINT_INTERVAL {
                 consumer.checkpoint(cursor, inventory).await;
                 saved_at = Instant::now();
@@ -410,11 +428,19 @@ impl Source {
             let download = self.read_entry(entry);
             let error = match batch.wait_for(download, inventory, consumer).await? {
                 Ok(document) => {
-                    batch.push(Download {
-                        document,
-                        id: entry.id,
-                        version,
-                    });
+                    let is_early = self.overtakes_backlog(entry, inventory);
+                    let admitted = match &mut self.backlog {
+                        Some(backlog) if is_early => backlog.admit(entry, document),
+                        _ => Some(document),
+                    };
+                    match admitted {
+                        Some(document) => batch.push(Download {
+                            document,
+                            id: entry.id,
+                            version,
+                        }),
+                        None => unread.push_back(entry),
+                    }
 
                     // Only a warning can be ended by a later document.
                     if self.config.kind != SourceKind::Cap || batch.is_complete() {
@@ -460,11 +486,22 @@ impl Source {
             }
         }
 
+        let is_limited = result.as_ref().is_err_and(PollError::is_rate_limit);
+        if unread.is_empty() {
+            self.backlog = None;
+        } else if is_limited && self.config.kind == SourceKind::Cap && self.backlog.is_none() {
+            self.backlog = Some(Backlog::new(&listing.entries, now));
+        }
+
         batch.deliver_all(inventory, consumer).await?;
         result.map_err(|error| error.after_progress(has_progressed))
     }
 
     async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
+        if let Some(document) = self.backlog.as_mut().and_then(|it| it.take(entry)) {
+            return Ok(document);
+        }
+
         let response = self.fetch_entry(entry, Options::default()).await?;
         self.parse_entry(entry, response).await
     }
@@ -591,6 +628,12 @@ impl Batch {
         inventory.record(id, version, items, Some(content));
         Ok(())
     }
+}
+
+/// Returns the number of failed attempts to read the current version of `entry`.
+fn attempts_at(entry: &Entry, inventory: &Inventory) -> u32 {
+    let known = inventory.documents.get(&entry.id);
+    known.map_or(0, |known| known.attempts)
 }
 
 /// Returns the time that `since` applies to. All entries of the KEV catalogue have the same modification time.

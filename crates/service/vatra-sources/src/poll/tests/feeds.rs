@@ -197,6 +197,76 @@ async fn rate_limit_ends_the_downloads_of_a_poll() {
     assert_eq!(feed.take_statuses(".xml"), [200, 200, 200, 429, 429]);
 }
 
+/// Returns the message `number`, which updates the message `earlier`.
+fn update(number: usize, earlier: usize) -> String {
+    let references = format!("<references>desk,{earlier},2026-12-31T00:00:00Z</references><info>");
+    message(number, &number.to_string())
+        .replace(">Alert<", ">Update<")
+        .replace("<info>", &references)
+}
+
+#[tokio::test]
+async fn new_warning_overtakes_a_backlog_unless_it_continues_an_earlier_message() {
+    for refusal in refusals() {
+        let mut feed = PolledFeed::start().await;
+        feed.publish(20, 30, Entries::Linked);
+        feed.server.admit(5, &refusal);
+        assert_eq!(feed.poll(0).await, (titles(0..3), false));
+        assert!(feed.poller.is_interrupted());
+
+        feed.publish(24, 30, Entries::Linked);
+        for (number, earlier) in [(21, 20), (22, 19), (23, 22)] {
+            feed.put(&format!("/{number}.xml"), &update(number, earlier));
+        }
+        feed.server.admit(5, &refusal);
+        assert_eq!(feed.poll(0).await, (titles(20..22), false));
+
+        // Those that had to wait are not downloaded again.
+        feed.put("/22.xml", UNAVAILABLE);
+        let rest = feed.poller.catch_up(&feed.server, 100, &refusal).await;
+        assert_eq!(rest.titles(), &titles(3..20) | &titles(22..24));
+        assert!(!feed.poller.is_interrupted());
+    }
+}
+
+#[tokio::test]
+async fn warning_of_the_last_hour_overtakes_the_backlog_that_it_is_listed_with() {
+    let mut feed = PolledFeed::start().await;
+    feed.publish(10, 10, Entries::Linked);
+
+    // The polls are made at 08:00.
+    let entry = |number: usize| {
+        let minute = 52 + number;
+        let time = format!("2027-01-15T0{}:{:02}:00Z", 6 + minute / 60, minute % 60);
+        format!("<entry><updated>{time}</updated><link href='{number}.xml'/></entry>")
+    };
+    let entries = String::from_iter((0..10).rev().map(entry));
+    feed.put("/page0", &format!("<feed>{entries}</feed>"));
+
+    for expected in [0..2, 8..10] {
+        feed.server.admit(3, &refusals()[0]);
+        assert_eq!(feed.poll(0).await, (titles(expected), false));
+    }
+}
+
+#[tokio::test]
+async fn new_messages_that_are_always_refused_do_not_hold_back_a_backlog() {
+    let refusal = Reply::new(429, "");
+    let mut feed = PolledFeed::start().await;
+    feed.publish(10, 20, Entries::Linked);
+    feed.server.admit(2, &refusal);
+    feed.poll(0).await;
+
+    feed.publish(12, 20, Entries::Linked);
+    feed.put("/10.xml", THROTTLED);
+    feed.put("/11.xml", THROTTLED);
+    feed.server.admit(1_000, &refusal);
+    for _ in 0..ATTEMPTS_MAX {
+        feed.poll(0).await;
+    }
+    assert_eq!(feed.poll(0).await, (titles(0..10), false));
+}
+
 #[tokio::test]
 async fn every_entry_yields_its_message_or_a_problem() {
     let mut feed = PolledFeed::start().await;

@@ -79,6 +79,10 @@ impl Poller {
             .await
     }
 
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.source.is_interrupted()
+    }
+
     /// Returns what a poll that must succeed delivers.
     pub(super) async fn poll(&mut self) -> Received {
         let mut received = Received::default();
