@@ -96,11 +96,9 @@ impl Message {
             data.insert("thin".to_owned(), json!(true));
         } else {
             let is_large = !whole && encoded.view().len() > limits.with_indicators;
-            if is_large && data.remove("indicators").is_some() {
-                mark_omitted(data, "indicators");
-            }
             link_missing_indicators(data, record);
             if is_large {
+                omit_indicators(data, record);
                 shrink(data, limits.total, str::len);
             }
         }
@@ -182,6 +180,14 @@ pub(crate) fn is_edit(change: EventType) -> bool {
         change,
         EventType::AlertUpdated | EventType::ContactUpdated | EventType::AlertResponded
     )
+}
+
+/// Replaces the indicators in the `data` of `record` with their URL.
+pub(crate) fn omit_indicators(data: &mut Map<String, Value>, record: RecordId) {
+    if data.remove("indicators").is_some() {
+        mark_omitted(data, "indicators");
+        link_missing_indicators(data, record);
+    }
 }
 
 /// Adds the URL of an alert's indicators if `data` does not contain all of them.

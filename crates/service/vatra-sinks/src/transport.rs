@@ -47,7 +47,7 @@ impl Pause {
 /// The client for the protocol of one receiver.
 pub(crate) enum Transport {
     Webhook(Box<Webhook>),
-    Syslog(Syslog),
+    Syslog(Box<Syslog>),
     Nats(Box<Nats>),
     Email(Box<Email>),
 }
@@ -60,7 +60,7 @@ impl Transport {
             SinkKind::Webhook => {
                 Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?))
             }
-            SinkKind::Syslog => Transport::Syslog(Syslog::new(config, endpoint, node)),
+            SinkKind::Syslog => Transport::Syslog(Box::new(Syslog::new(config, endpoint, node)?)),
             SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
             SinkKind::Email => Transport::Email(Box::new(Email::new(config, endpoint)?)),
         })

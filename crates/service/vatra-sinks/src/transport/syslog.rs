@@ -15,15 +15,18 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use url::Url;
+use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted};
 use crate::foreign_text::syslog_json;
-use crate::message::{Envelope, shrink};
+use crate::message::{Envelope, omit_indicators, shrink};
 use crate::transport::connect::{Endpoint, Stream};
 use crate::transport::{SendError, in_time};
 
 /// Size of a line, in bytes, that stays below the 8,096 at which rsyslog cuts a message and takes the rest for another.
 const LINE_BYTES_MAX: usize = 8_000;
+/// The query parameter of the URL that raises this limit, for a receiver that accepts longer lines.
+const LINE_BYTES_PARAMETER: &str = "line_bytes";
 /// Size of a record's JSON that leaves room for the rest of such a line.
 pub(crate) const BYTES_MAX: usize = 7_000;
 /// The `local0` facility.
@@ -47,23 +50,29 @@ pub(crate) struct Syslog {
     host_name: String,
     /// The place in an event of the part that is shortened if its line is too long, as a JSON pointer.
     shrinkable: Option<&'static str>,
+    line_bytes_max: usize,
 }
 
 impl Syslog {
-    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint, node: &str) -> Syslog {
+    pub(crate) fn new(
+        config: &SinkConfig,
+        endpoint: Endpoint,
+        node: &str,
+    ) -> Result<Syslog, FieldError> {
         // The text of a page says what has happened, even without its item. A line of the audit log must keep its hash.
         let shrinkable = if config.attention.is_some() {
             Some("/data/item")
         } else {
-            (!config.whole && !config.audit).then_some("/data")
+            (!config.audit).then_some("/data")
         };
 
-        Syslog {
+        Ok(Syslog {
+            line_bytes_max: line_bytes_max(&endpoint.url)?,
             endpoint,
             // A space would end this field of the header.
             host_name: node.replace(char::is_whitespace, "-"),
             shrinkable,
-        }
+        })
     }
 
     pub(crate) async fn send(
@@ -95,7 +104,7 @@ impl Syslog {
 
         let line_of = |event: &Value| header.clone() + &syslog_json(&label_first(event));
         let line = line_of(&message.event);
-        let Some(pointer) = self.shrinkable.filter(|_| line.len() > LINE_BYTES_MAX) else {
+        let Some(pointer) = self.shrinkable.filter(|_| line.len() > self.line_bytes_max) else {
             return line;
         };
 
@@ -106,9 +115,35 @@ impl Syslog {
         let size_of = |json: &str| syslog_json(json).len();
         let rest_bytes = line.len() - size_of(&part.to_string());
         if let Some(fields) = part.as_object_mut() {
-            shrink(fields, LINE_BYTES_MAX.saturating_sub(rest_bytes), size_of);
+            if let Ok(record) = message.attribute("subject").parse() {
+                omit_indicators(fields, record);
+            }
+            shrink(
+                fields,
+                self.line_bytes_max.saturating_sub(rest_bytes),
+                size_of,
+            );
         }
         line_of(&event)
+    }
+}
+
+/// Returns the size in bytes of the longest line that the receiver at `url` accepts.
+fn line_bytes_max(url: &Url) -> Result<usize, FieldError> {
+    let mut parameters = url.query_pairs();
+    let Some((_, value)) = parameters.find(|(name, _)| name == LINE_BYTES_PARAMETER) else {
+        return Ok(LINE_BYTES_MAX);
+    };
+
+    match value.parse() {
+        Ok(bytes) if bytes >= LINE_BYTES_MAX => Ok(bytes),
+        _ => Err(FieldError::new(
+            "url",
+            format!(
+                "has a {LINE_BYTES_PARAMETER} that is not a number of at least {LINE_BYTES_MAX}"
+            ),
+            "give the size in bytes of the longest message that the receiver accepts, or remove it",
+        )),
     }
 }
 
@@ -222,12 +257,15 @@ mod tests {
     /// Returns the line for an event with `data`, and the data in it, from a sink with the additional `settings`.
     fn line_with(mut settings: Value, data: Value) -> (String, Value) {
         settings["kind"] = "syslog".into();
-        settings["url"] = "tcp://127.0.0.1:514".into();
         settings["tlp"] = "red".into();
+        if settings["url"].is_null() {
+            settings["url"] = "tcp://127.0.0.1:514".into();
+        }
         let config = serde_json::from_value(settings).unwrap();
-        let syslog = Syslog::new(&config, Endpoint::new(&config).unwrap(), "ua 1");
+        let syslog = Syslog::new(&config, Endpoint::new(&config).unwrap(), "ua 1").unwrap();
 
-        let line = syslog.line(&Envelope::new(json!({"data": data})));
+        let subject = vatra_protocol::RecordId([1; 16]);
+        let line = syslog.line(&Envelope::new(json!({"subject": subject, "data": data})));
         assert!(line.contains(" ua-1 vatra "), "{line}");
         let mut event: Value = line[line.find('{').unwrap()..].parse().unwrap();
         (line, event["data"].take())
@@ -293,14 +331,38 @@ mod tests {
     }
 
     #[test]
-    fn record_is_measured_with_its_escapes_unless_it_must_be_whole() {
+    fn record_is_measured_with_its_escapes_even_if_it_should_be_whole() {
         let record = json!({"body": "\u{202e}".repeat(2_000)});
-        let (line, data) = line_with(json!({}), record.clone());
-        assert!(line.len() <= LINE_BYTES_MAX);
-        assert_eq!(data["omitted"], json!(["body"]));
+        for settings in [json!({}), json!({"whole": true})] {
+            let (line, data) = line_with(settings, record.clone());
+            assert!(line.len() <= LINE_BYTES_MAX);
+            assert_eq!(data["omitted"], json!(["body"]));
+        }
 
-        for settings in [json!({"whole": true}), json!({"audit": true})] {
+        let long_lines = json!({"whole": true, "url": "tcp://127.0.0.1:514?line_bytes=64000"});
+        for settings in [long_lines, json!({"audit": true})] {
             assert_eq!(line_with(settings, record.clone()).1, record);
+        }
+    }
+
+    #[test]
+    fn whole_record_that_is_too_long_loses_its_indicators_first() {
+        let body = "a".repeat(6_000);
+        let indicators = vec![json!({"value": "evil.example"}); 100];
+        let record = json!({"body": body, "indicators": indicators, "indicators_total": 100});
+
+        let (line, data) = line_with(json!({"whole": true}), record);
+        assert!(line.len() <= LINE_BYTES_MAX);
+        assert_eq!(data["omitted"], json!(["indicators"]));
+        assert_eq!(data["body"], body);
+        assert!(data["indicators_url"].is_string());
+    }
+
+    #[test]
+    fn limit_of_a_line_can_only_be_raised() {
+        for (value, expected) in [("8000", Some(8_000)), ("7999", None), ("64k", None)] {
+            let url = format!("tcp://a.example?line_bytes={value}");
+            assert_eq!(line_bytes_max(&url.parse().unwrap()).ok(), expected);
         }
     }
 }
