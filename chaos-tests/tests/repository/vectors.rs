@@ -142,6 +142,7 @@ fn beacon(frontier_hash: [u8; 32]) -> SignedBeacon {
         heights: vec![(log(), 2)],
         complete: true,
         certificate: Some(certificate().encode()),
+        appended: Default::default(),
     };
     SignedBeacon::sign(&beacon, &node())
 }

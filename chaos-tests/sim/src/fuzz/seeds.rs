@@ -272,6 +272,13 @@ pub(super) fn beacon() -> Beacon {
         heights: vec![(log(), 9)],
         complete: true,
         certificate: Some(certificate().encode()),
+        appended: vatra_protocol::wire::Appended {
+            window: Some(vatra_protocol::wire::Window {
+                until: WallMs(5),
+                is_for_site: true,
+            }),
+            sealed_addresses: vec![vec![7; 110]],
+        },
     }
 }
 

@@ -118,6 +118,15 @@ impl Secret {
             Some(scheme) => scheme.sign(&self.public, label, bytes),
         }
     }
+
+    /// Returns the X25519 secret (RFC 7748) that this key shares with `other`, or `None` if that is no valid key.
+    ///
+    /// Both keys are mapped to Curve25519. The result is not uniformly random, so it must pass through a KDF.
+    #[must_use]
+    pub fn shared_secret(&self, other: &NodeKey) -> Option<[u8; 32]> {
+        let point = Public::new(&other.0).ok()?.key.to_montgomery();
+        Some(point.mul_clamped(self.key.to_scalar_bytes()).to_bytes())
+    }
 }
 
 impl std::fmt::Debug for Secret {

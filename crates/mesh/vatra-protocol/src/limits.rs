@@ -66,6 +66,8 @@ pub const CLOCK_SKEW_FLAG_MS: u64 = 5 * 60 * 1000;
 pub const FRAME_ENTRIES_MAX: usize = 4096;
 /// Maximum size of an encoded beacon.
 pub const BEACON_BYTES_MAX: usize = 128 * 1024;
+/// Maximum duration of a maintenance window, in seconds. A receiver ends a longer one after this time.
+pub const WINDOW_SECONDS_MAX: u64 = 8 * 60 * 60;
 /// Maximum length of the software version in a hello message.
 pub const SOFTWARE_BYTES_MAX: usize = 128;
 /// Maximum size of a cursor that the nodes of a site share.

@@ -19,7 +19,9 @@ use crate::limits::{ENTRY_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::range::SeqRange;
 use crate::time::WallMs;
 
-pub use beacon::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, SignedBeacon};
+pub use beacon::{
+    Appended, BEACON_ADDRESSES_MAX, BEACON_SIBLINGS_MAX, Beacon, Neighbour, SignedBeacon, Window,
+};
 pub use bounds::MessageTooLarge;
 pub use pulse::{Pulse, SignedPulse, StateDigest, StoreReport};
 pub use run::{

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_protocol::wire::{Message, NewerEntries, Want};
+use vatra_protocol::wire::{Message, NewerEntries, Want, Window};
 use vatra_protocol::{
     CheckedEntry, Class, EntryHash, ForkProof, Lane, LogId, MonoMs, NodeKey, Seq, SignedHeader,
     WallMs,
@@ -41,9 +41,11 @@ pub enum Input {
     Addresses {
         /// The addresses at which peers observe the node.
         observed: Vec<SocketAddr>,
-        /// The addresses for the other nodes of its site.
+        /// The addresses for the other nodes of its site, which are encrypted for them.
         lan: Vec<SocketAddr>,
     },
+    /// The maintenance window that this node's beacons announce from now on, or `None` to announce none.
+    Window(Option<Window>),
     /// A control message arrived from a peer. Beacons and entries have their own inputs, because the driver verifies
     /// their signatures first.
     Message {

@@ -154,6 +154,7 @@ pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
 pub use status::{
     AnnouncedFrontier, LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus,
+    WindowReport,
 };
 pub use trust::{CheckedBeacon, CheckedLog, Trust};
 pub use workers::Workers;

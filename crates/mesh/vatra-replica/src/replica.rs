@@ -219,6 +219,7 @@ impl Replica {
             Input::Addresses { observed, lan } => {
                 self.gossip.schedule.set_addresses(now.mono, observed, lan)
             }
+            Input::Window(window) => self.gossip.schedule.set_window(now.mono, window),
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),
             Input::MeteredUplink => self.peers.is_uplink_metered = true,
             Input::LinkDown { peer } => self.link_down(now, peer),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::limits::SOFTWARE_BYTES_MAX;
+use vatra_protocol::wire::Window;
 use vatra_protocol::{
     Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, SeqRange, WallMs,
 };
@@ -59,6 +60,8 @@ pub struct ReplicaStatus {
     pub corrupt: usize,
     /// This node's software version.
     pub software: String,
+    /// The maintenance window that this node announces.
+    pub window: Option<Window>,
 }
 
 /// The status of a live link.
@@ -108,6 +111,19 @@ pub struct NodeStatus {
     pub software: Option<String>,
     /// The time since which it has had different records from the same entries, if that has lasted.
     pub diverged_since: Option<MonoMs>,
+    /// What its last beacon says about maintenance, or `None` if no beacon has arrived.
+    pub window: Option<WindowReport>,
+}
+
+/// What a node's last beacon says about maintenance.
+#[derive(Clone, Copy, Debug)]
+pub struct WindowReport {
+    /// The window, or `None` if the node announces none.
+    pub window: Option<Window>,
+    /// The time at which the first beacon that says so arrived.
+    pub since: MonoMs,
+    /// The node's clock in the last beacon.
+    pub clock: WallMs,
 }
 
 /// This node's replication lag behind one member's logs, and its connectivity to that member.
@@ -200,6 +216,7 @@ impl Replica {
             usage: self.quota_usage().collect(),
             corrupt: self.fetch.repair.len(),
             software: self.identity.software.clone(),
+            window: self.gossip.schedule.window(),
         }
     }
 
@@ -276,6 +293,11 @@ impl Replica {
                     printable.take(SOFTWARE_BYTES_MAX).collect()
                 }),
                 diverged_since: self.divergence.since(&node),
+                window: latest.map(|latest| WindowReport {
+                    window: latest.beacon.appended.window,
+                    since: latest.window_since,
+                    clock: latest.beacon.clock,
+                }),
             }
         };
         others.map(status).collect()

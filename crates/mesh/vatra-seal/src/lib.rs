@@ -16,6 +16,7 @@
 //! - [`SealedWriter`] and [`SealedReader`] encrypt a whole file, such as a bundle, for one member.
 //! - [`SettingsKey`] encrypts and authenticates settings that the nodes of one member share.
 //! - [`passphrase`] encrypts a key for storage.
+//! - [`addresses`] encrypts the internal addresses of a node for a sibling.
 //!
 //! # Call sequence
 //!
@@ -59,6 +60,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+pub mod addresses;
 mod cipher;
 mod content;
 mod file;

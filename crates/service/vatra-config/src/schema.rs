@@ -153,7 +153,7 @@ pub(crate) struct RawMesh {
     /// Nodes to link with: every node that a member has certified (`charter`), or only those in `[[peer]]` (`listed`).
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = PeerDiscovery::NAMES, "default" = PeerDiscovery::Charter.as_str())))]
     pub peers: Option<Spanned<String>>,
-    /// Whether to announce this host's interface addresses while a sibling cannot be linked otherwise. All members can read them.
+    /// Whether to send this host's interface addresses to the siblings with which it has no link. Only they can decrypt them.
     #[cfg_attr(test, schemars(extend("default" = true)))]
     pub announce_lan: Option<bool>,
     /// Whether traffic to other sites is paid for by volume. Slow links are treated as metered without this setting.

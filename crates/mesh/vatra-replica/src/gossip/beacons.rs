@@ -7,7 +7,7 @@ use vatra_protocol::wire::{
     BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
     SignedBeacon, SignedPulse, StoreReport,
 };
-use vatra_protocol::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
+use vatra_protocol::{Frontier, LogId, MemberCode, MonoMs, NodeKey, codec};
 
 use super::receipts::AWAITED_MAX;
 use crate::input::Now;
@@ -43,6 +43,8 @@ pub(crate) struct KnownBeacon {
     pub(crate) last_seen: MonoMs,
     /// The time at which the first beacon with this charter epoch arrived.
     pub(crate) epoch_since: MonoMs,
+    /// The time at which the first beacon with this maintenance window, or without one, arrived.
+    pub(crate) window_since: MonoMs,
 }
 
 impl KnownBeacon {
@@ -78,7 +80,7 @@ impl KnownBeacon {
     }
 
     /// Returns a non-cryptographic hash of the node's incarnation, boot count, charter epoch, addresses,
-    /// neighbours and link costs.
+    /// maintenance window, neighbours and link costs.
     pub(crate) fn links_digest(&self) -> u64 {
         let mut digest =
             (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -101,6 +103,10 @@ impl KnownBeacon {
             for byte in address.to_string().bytes() {
                 add(byte);
             }
+        }
+
+        for byte in codec::encode(&beacon.appended) {
+            add(byte);
         }
 
         digest
@@ -208,6 +214,9 @@ impl Beacons {
         let epoch_since = known
             .filter(|known| known.beacon.charter_epoch == beacon.charter_epoch)
             .map_or(now, |known| known.epoch_since);
+        let window_since = known
+            .filter(|known| known.beacon.appended.window == beacon.appended.window)
+            .map_or(now, |known| known.window_since);
 
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
         let earlier = self
@@ -229,6 +238,7 @@ impl Beacons {
             ranges,
             last_seen: now,
             epoch_since,
+            window_since,
         };
 
         latest.add_heights(&advertised, self.local_logs);
@@ -401,6 +411,7 @@ mod tests {
             heights: vec![(LogId([log; 16]), counter)],
             complete,
             certificate: None,
+            appended: Default::default(),
         }
     }
 

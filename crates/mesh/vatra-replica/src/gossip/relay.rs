@@ -140,7 +140,10 @@ impl Gossiper<'_> {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let node = checked.beacon.node;
-        let addresses = |beacon: &Beacon| [&beacon.addresses[..], &beacon.lan_addresses].concat();
+        let addresses = |beacon: &Beacon| {
+            let open = [&beacon.addresses[..], &beacon.lan_addresses].concat();
+            (open, beacon.appended.sealed_addresses.clone())
+        };
         let links = |beacon: &Beacon| (beacon.neighbours.clone(), addresses(beacon));
         let (had_links, was_at) = self
             .gossip
@@ -305,6 +308,10 @@ impl Replica {
 
         let clock = checked.beacon.clock;
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
+            if self.trust.member(&node) == Some(self.identity.member()) {
+                self.gossiper().seek_new_siblings(now);
+            }
+
             // After a pulse that has overtaken the beacon, its earlier time would look like a jump.
             let latest = self.gossip.beacons.get(&node);
             if latest.is_some_and(|latest| latest.pulse.is_none()) {
@@ -395,12 +402,16 @@ impl Replica {
         is_sibling: impl Fn(&NodeKey) -> bool,
     ) -> impl Iterator<Item = (NodeKey, Vec<SocketAddr>)> {
         self.gossip.beacons.iter().map(move |(node, latest)| {
-            let lan = if is_sibling(node) {
-                &latest.beacon.lan_addresses[..]
-            } else {
-                &[]
-            };
-            (*node, [lan, &latest.beacon.addresses].concat())
+            let beacon = &latest.beacon;
+            let mut addresses = Vec::new();
+            if is_sibling(node) {
+                let sealed = &beacon.appended.sealed_addresses;
+                addresses = vatra_seal::addresses::open(&self.identity.secret, node, sealed);
+                addresses.extend(&beacon.lan_addresses);
+            }
+
+            addresses.extend(&beacon.addresses);
+            (*node, addresses)
         })
     }
 

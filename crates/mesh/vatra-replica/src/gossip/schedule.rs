@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::limits::LINKS_MAX;
 use vatra_protocol::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
-    SignedBeacon, SignedPulse, StateDigest, StoreReport,
+    Appended, BEACON_ADDRESSES_MAX, BEACON_SIBLINGS_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX,
+    PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse, StateDigest, StoreReport, Window,
 };
 use vatra_protocol::{Frontier, LogId, MonoMs, NodeKey};
 
@@ -86,6 +86,9 @@ pub(crate) struct BeaconSchedule {
     /// The addresses at which this node is reachable.
     addresses: Vec<SocketAddr>,
     lan_addresses: Vec<SocketAddr>,
+    /// The unlinked siblings for which the last beacon had `lan_addresses`.
+    sought: Vec<NodeKey>,
+    window: Option<Window>,
     /// The heights at the last refresh. Beacons list the logs that differ from them.
     advertised_heights: BTreeMap<LogId, u64>,
     /// The time of the last height change, for each log that pulses still report.
@@ -136,6 +139,18 @@ impl BeaconSchedule {
             self.lan_addresses = lan;
             self.beacon_changed(now);
         }
+    }
+
+    /// Sets this node's maintenance window, and schedules a beacon if it changed.
+    pub(crate) fn set_window(&mut self, now: MonoMs, window: Option<Window>) {
+        if self.window != window {
+            self.window = window;
+            self.beacon_changed(now);
+        }
+    }
+
+    pub(crate) fn window(&self) -> Option<Window> {
+        self.window
     }
 
     /// Schedules a beacon after a significant change in a link's round-trip time. That alone is not worth sending over
@@ -333,12 +348,51 @@ impl Gossiper<'_> {
         listed
     }
 
+    /// Returns the siblings that need this node's LAN addresses. One that has a link does not, which keeps beacons small.
+    fn sought_siblings(&self) -> Vec<NodeKey> {
+        let schedule = &self.gossip.schedule;
+        if schedule.lan_addresses.is_empty() {
+            return Vec::new();
+        }
+
+        let own = self.identity.certificate.certificate();
+        let siblings = self.trust.nodes().filter(|other| {
+            (other.member, &other.site) == (own.member, &own.site) && other.key != own.key
+        });
+        siblings
+            .map(|sibling| sibling.key)
+            .filter(|key| !schedule.links.contains_key(key))
+            .take(BEACON_SIBLINGS_MAX)
+            .collect()
+    }
+
+    /// Schedules a beacon if a sibling has become known for which the last one had no addresses.
+    pub(super) fn seek_new_siblings(&mut self, now: Now) {
+        if self.sought_siblings() != self.gossip.schedule.sought {
+            self.gossip.schedule.beacon_changed(now.mono);
+        }
+    }
+
+    fn appended_fields(&mut self) -> Appended {
+        self.gossip.schedule.sought = self.sought_siblings();
+
+        let schedule = &self.gossip.schedule;
+        let seal = |sibling: &NodeKey| {
+            vatra_seal::addresses::seal(&self.identity.secret, sibling, &schedule.lan_addresses)
+        };
+        Appended {
+            window: schedule.window,
+            sealed_addresses: schedule.sought.iter().filter_map(seal).collect(),
+        }
+    }
+
     fn sign_beacon(&mut self, now: Now) -> SignedBeacon {
         self.gossip.schedule.counter += 1;
         let frontier = self.logs.frontier();
         let frontier_hash = frontier.hash();
         let heights = self.beacon_heights(now, &frontier);
         let complete = heights.len() == frontier.0.len();
+        let appended = self.appended_fields();
         let neighbours =
             self.gossip
                 .schedule
@@ -365,7 +419,7 @@ impl Gossiper<'_> {
                 .unwrap_or_default(),
             charter_state: charter.short_state_hash(),
             addresses: self.gossip.schedule.addresses.clone(),
-            lan_addresses: self.gossip.schedule.lan_addresses.clone(),
+            lan_addresses: Vec::new(),
             neighbours: neighbours.collect(),
             recovering: self.gossip.schedule.is_recovering,
             software: self.identity.software.clone(),
@@ -374,6 +428,7 @@ impl Gossiper<'_> {
             heights,
             complete,
             certificate: Some(self.identity.certificate.encode()),
+            appended,
         };
         SignedBeacon::sign(&beacon, &self.identity.secret)
     }

@@ -3,6 +3,7 @@
 mod equivocator;
 mod support;
 
+mod announcements;
 mod broadcast;
 mod catch_up;
 mod confirmation;

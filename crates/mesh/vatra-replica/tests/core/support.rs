@@ -46,6 +46,7 @@ pub(crate) fn bare_beacon(at: WallMs, of: u8) -> Beacon {
         heights: vec![],
         complete: true,
         certificate: None,
+        appended: Default::default(),
     }
 }
 

@@ -144,8 +144,6 @@ pub struct DriverHandle {
     pub trust: SharedTrust,
     /// What was stored when this node started, and when it adopted each later epoch, by the number of that epoch.
     pub heights_at_epochs: RwLock<BTreeMap<u64, EpochHeights>>,
-    /// Whether a running sibling cannot be reached at any known address.
-    pub(crate) seeks_sibling: AtomicBool,
     /// The links that an operator has cut.
     pub drills: Arc<Drills>,
     /// Signalled when the current charter changes.

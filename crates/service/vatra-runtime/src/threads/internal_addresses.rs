@@ -1,52 +1,11 @@
-//! Rules that keep the internal addresses of a site from other members.
+//! Selection of the addresses at which to dial a sibling.
 //!
-//! Beacons are flooded, so every member can read the addresses in them. A node therefore announces internal addresses only as
-//! a last resort: while it hears a sibling through other nodes, but cannot link with it. Once they have linked, both keep
-//! the other's address.
+//! A node announces its internal addresses, encrypted, only to the siblings with which it has no link. Once they have linked,
+//! both keep the other's address, so that they find each other again without the uplink.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
-use tokio::time::Instant;
-use vatra_protocol::NodeKey;
 use vatra_protocol::wire::BEACON_ADDRESSES_MAX;
-
-/// Time for which the known addresses of a sibling are tried before this node announces its own.
-const FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
-/// The same after a link was lost. A sibling that has crashed can appear as relayed for a minute.
-const RELINK_WAIT: Duration = Duration::from_secs(90);
-
-/// Tracks the siblings that are running, but have no link with this node.
-#[derive(Default)]
-pub(crate) struct SiblingSearch {
-    /// The siblings that have had a link since this node started.
-    met: BTreeSet<NodeKey>,
-    /// The time since which each sibling has been reachable only through other nodes.
-    relayed_since: BTreeMap<NodeKey, Instant>,
-}
-
-impl SiblingSearch {
-    /// Records which siblings are `linked` and which are `relayed`, and returns whether this node must announce its
-    /// internal addresses.
-    pub(crate) fn update(&mut self, now: Instant, linked: &[NodeKey], relayed: &[NodeKey]) -> bool {
-        self.met.extend(linked);
-        self.relayed_since.retain(|node, _| relayed.contains(node));
-
-        let mut is_overdue = false;
-        for node in relayed {
-            let since = *self.relayed_since.entry(*node).or_insert(now);
-            let wait = if self.met.contains(node) {
-                RELINK_WAIT
-            } else {
-                FIRST_LINK_WAIT
-            };
-            is_overdue |= since + wait <= now;
-        }
-
-        is_overdue
-    }
-}
 
 /// Returns whether `address` belongs to a private network: RFC 1918, RFC 6598, RFC 4193 or a link-local range.
 pub(crate) fn is_internal(address: &SocketAddr) -> bool {
@@ -88,28 +47,6 @@ pub(crate) fn sibling_addresses(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const SIBLING: [NodeKey; 1] = [NodeKey([1; 32])];
-
-    #[test]
-    fn addresses_are_announced_only_while_a_running_sibling_stays_unlinked() {
-        let mut search = SiblingSearch::default();
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-
-        assert!(!search.update(at(100), &[], &[]), "it is not running");
-        assert!(!search.update(at(200), &[], &SIBLING));
-        assert!(search.update(at(205), &[], &SIBLING));
-        assert!(!search.update(at(206), &SIBLING, &[]));
-
-        // It has crashed, which the other nodes notice later.
-        assert!(!search.update(at(300), &[], &SIBLING));
-        assert!(!search.update(at(360), &[], &SIBLING));
-        assert!(!search.update(at(400), &[], &[]));
-
-        assert!(!search.update(at(500), &[], &SIBLING));
-        assert!(search.update(at(590), &[], &SIBLING));
-    }
 
     #[test]
     fn internal_address_of_a_sibling_outlasts_its_announcement() {

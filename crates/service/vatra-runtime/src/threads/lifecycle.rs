@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use vatra_api_types::LinkDownCause;
@@ -154,7 +153,7 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
 
 /// Periodically reports link round-trip times and this node's addresses to the core.
 ///
-/// LAN addresses are reported if `announces_lan` is set, and only while a sibling is sought.
+/// LAN addresses are reported if `announces_lan` is set.
 pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announces_lan: bool) {
     let mailbox = shared.mailbox.clone();
     let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
@@ -179,7 +178,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
             seen_at
         };
 
-        let lan = if announces_lan && shared.seeks_sibling.load(Ordering::Relaxed) {
+        let lan = if announces_lan {
             mesh.interface_addresses()
         } else {
             Vec::new()

@@ -236,7 +236,6 @@ impl NodeRuntime {
             drills: Arc::new(Drills::new(mesh.clone(), trust.clone())),
             trust,
             heights_at_epochs: RwLock::default(),
-            seeks_sibling: false.into(),
             charter_changed: Notify::new(),
             isolation_ended: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),

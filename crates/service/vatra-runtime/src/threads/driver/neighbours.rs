@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use vatra_core::boot::REFUSALS;
@@ -13,7 +12,7 @@ use vatra_transport::{LinkId, Transport, UplinkRole};
 
 use super::{Driver, EpochHeights, HOUSEKEEPING_INTERVAL};
 use crate::threads::address_book::AddressBook;
-use crate::threads::internal_addresses::{SiblingSearch, sibling_addresses};
+use crate::threads::internal_addresses::sibling_addresses;
 use crate::threads::peer_policy::{Bans, PeerPolicy};
 use crate::threads::site::host::are_siblings;
 
@@ -38,7 +37,6 @@ pub(super) struct Neighbours {
     reachable: BTreeSet<NodeKey>,
     /// The siblings that had a link at the last check.
     linked_siblings: Vec<NodeKey>,
-    sibling_search: SiblingSearch,
     /// Whether the node reached no other member at the last check.
     is_isolated: bool,
     /// Start time of the process.
@@ -61,7 +59,6 @@ impl Neighbours {
             checked_at: tokio::time::Instant::now(),
             reachable: BTreeSet::new(),
             linked_siblings: Vec::new(),
-            sibling_search: SiblingSearch::default(),
             is_isolated: true,
             started_at,
             selected_during_startup: true,
@@ -100,30 +97,21 @@ impl Driver {
         let has_settled = self.neighbours.selected_during_startup
             && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         let reachable = self.core.replica().reachable();
-        let have_sibling_links_changed = self.update_siblings(&reachable);
+        let have_sibling_links_changed = self.update_siblings();
         if has_settled || have_sibling_links_changed || reachable != self.neighbours.reachable {
             let trust = self.shared.trust.read().clone();
             self.choose_peers(&trust);
         }
     }
 
-    /// Publishes whether a sibling must be sought, and returns whether the set of linked siblings has changed.
-    fn update_siblings(&mut self, reachable: &BTreeSet<NodeKey>) -> bool {
+    /// Records the linked siblings, and returns whether they have changed.
+    fn update_siblings(&mut self) -> bool {
         let own = self.mesh.node();
         let trust = self.core.replica().trust();
         let neighbours = &mut self.neighbours;
 
-        let siblings = reachable
-            .iter()
-            .filter(|node| are_siblings(trust, &own, node));
-        let (linked, relayed): (Vec<NodeKey>, Vec<NodeKey>) =
-            siblings.partition(|node| neighbours.links.contains_key(node));
-
-        let now = tokio::time::Instant::now();
-        let is_sought = neighbours.sibling_search.update(now, &linked, &relayed);
-        self.shared
-            .seeks_sibling
-            .store(is_sought, Ordering::Relaxed);
+        let mut linked = Vec::from_iter(neighbours.links.keys().copied());
+        linked.retain(|node| are_siblings(trust, &own, node));
 
         let has_changed = linked != neighbours.linked_siblings;
         neighbours.linked_siblings = linked;
