@@ -60,6 +60,47 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{alertname="VatraBalancerDown", severity="critical", instance="vatra.cert.example"}', value: 1}]
 
+  - name: a node in maintenance fires VatraNodeDown only after its window
+    interval: 1m
+    input_series:
+      # The window ends after 20 minutes, and the node stays down.
+      - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x4 0x25'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra", instance="kyiv-1", scope="node"}', values: '0x2 1200x1 stale'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra", instance="kyiv-1", scope="site"}', values: '0x4 stale'}
+      # The operator has ended the window early, and the node fails later.
+      - {series: 'up{job="vatra", instance="kyiv-2"}', values: '1x9 0x20'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra", instance="kyiv-2", scope="node"}', values: '1200x4 0x4 stale'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-2"}', value: 1}]
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-1"}', value: 1}
+          - {labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-2"}', value: 1}
+
+  - name: only a window of the whole site silences its balancer
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x4 0x25'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra", instance="kyiv-1", scope="site"}', values: '1200x4 stale'}
+      - {series: 'up{job="vatra-balancer", instance="kyiv"}', values: '1x4 0x25'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra-balancer", instance="kyiv", scope="site"}', values: '1200x4 stale'}
+      - {series: 'up{job="vatra-balancer", instance="lviv"}', values: '1x4 0x25'}
+      - {series: 'vatra_maintenance_until_seconds{job="vatra-balancer", instance="lviv", scope="node"}', values: '1200x4 stale'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="VatraBalancerDown", severity="critical", instance="lviv"}', value: 1}]
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-1"}', value: 1}
+          - {labels: '{alertname="VatraBalancerDown", severity="critical", instance="kyiv"}', value: 1}
+          - {labels: '{alertname="VatraBalancerDown", severity="critical", instance="lviv"}', value: 1}
+
   - name: a missing scrape job fires VatraNotWatched
     interval: 1m
     input_series:

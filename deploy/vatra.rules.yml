@@ -10,15 +10,20 @@ groups:
   - name: vatra
     interval: 10s
     rules:
+      # A node that is down reports nothing, so its last sample says whether `vatra node maintenance` has announced that.
       - alert: VatraNodeDown
-        expr: up{job="vatra"} == 0
+        expr: >-
+          up{job="vatra"} == 0
+          unless on (job, instance) last_over_time(vatra_maintenance_until_seconds[8h]) > time()
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Run `vatra doctor --dir DIR` on its host. If the node is healthy, check the address and token in the Prometheus configuration."
       - alert: VatraBalancerDown
-        expr: up{job="vatra-balancer"} == 0
+        expr: >-
+          up{job="vatra-balancer"} == 0
+          unless on (job, instance) last_over_time(vatra_maintenance_until_seconds{scope="site"}[8h]) > time()
         for: 30s
         labels: {severity: critical}
         annotations:

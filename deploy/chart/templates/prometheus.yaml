@@ -52,9 +52,9 @@ spec:
   {{- include "vatra.scrape" . | nindent 2 }}
   relabelings:
     - {targetLabel: job, replacement: vatra-balancer}
-  # The samples are those of one node, which the PodMonitor already has.
+  # The samples are those of one node, which the PodMonitor already has. VatraBalancerDown needs the site's window.
   metricRelabelings:
-    - {action: drop, sourceLabels: [__name__], regex: .+}
+    - {action: keep, sourceLabels: [__name__], regex: vatra_maintenance_until_seconds}
 {{- end }}
 {{- end }}
 {{- with $prometheus.rules }}

@@ -51,6 +51,7 @@ json_bodies! {
         {"phones": {"remove": ["+380442818825"]}};
     required ReaddressRequest => parse, {"audience": ["@all"], "reason": "It spreads"};
     required CutRequest => CutRequest::from_json, {"members": ["LT"], "seconds": 600, "reason": "Exercise"};
+    required MaintenanceRequest => MaintenanceRequest::from_json, {"seconds": 1800, "reason": "Switch swap"};
     required QuarantineBody => parse, {"origin": "LT", "reason": "Flood of false alerts"};
     required FalsePositiveBody => parse, {"value": "hospital.example"};
     required LoginBody => parse, {"code": "0123456789abcdef0123456789abcdef"};

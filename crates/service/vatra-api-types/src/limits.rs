@@ -76,6 +76,8 @@ pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
 pub const CUT_MEMBERS_MAX: usize = vatra_protocol::limits::MEMBERS_MAX;
 /// Maximum number of single nodes in a link cut.
 pub const CUT_NODES_MAX: usize = 256;
+/// Maximum duration of a maintenance window, in seconds. Other nodes honour no longer one.
+pub const MAINTENANCE_SECONDS_MAX: u64 = 8 * 60 * 60;
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Maximum length of a subscription name, in bytes.

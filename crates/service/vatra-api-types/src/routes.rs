@@ -451,6 +451,12 @@ routes! {
     /// End all link cuts
     POST "/api/v1/links/heal" OPERATE HealLinks {} -> HealResult => links::heal;
 
+    /// Announce a maintenance window for this node or its site
+    POST "/api/v1/maintenance" OPERATE StartMaintenance { body: MaintenanceRequest } -> MaintenanceStarted => maintenance::start;
+
+    /// End the maintenance window that this node has announced
+    POST "/api/v1/maintenance/end" OPERATE EndMaintenance {} -> MaintenanceEnded => maintenance::end;
+
     /// List the members and nodes that are in quarantine at this site
     GET "/api/v1/quarantine" OPERATE ListQuarantine {} -> QuarantinedOrigins => quarantine::list;
 

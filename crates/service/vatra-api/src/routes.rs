@@ -13,6 +13,7 @@ pub(crate) mod incidents;
 pub(crate) mod indicators;
 pub(crate) mod links;
 pub(crate) mod login;
+pub(crate) mod maintenance;
 pub(crate) mod node;
 mod pages;
 pub(crate) mod quarantine;

@@ -170,6 +170,8 @@ declare global {
     missingEntries: number | null;
     isUp: boolean;
     isCut: boolean;
+    /** Whether maintenance windows cover all of its nodes, or excuse its absence. */
+    isInMaintenance: boolean;
     isUnreachable: boolean;
     isObserver: boolean;
   }

@@ -1,4 +1,4 @@
-//! What an operator does with a running node: status and diagnosis, logs, drills, quarantine, tokens, bundles,
+//! What an operator does with a running node: status and diagnosis, logs, drills, maintenance, quarantine, tokens, bundles,
 //! charter updates and reloads.
 //!
 //! These operations concern log entries and the node itself. Where they mention records, they use a reader.
@@ -8,6 +8,7 @@ mod charter;
 mod doctor;
 mod drills;
 mod logs;
+mod maintenance;
 mod monitor;
 mod quarantine;
 mod recovery;

@@ -31,6 +31,7 @@ use vatra_stream::StoreId;
 
 use crate::cap_sender;
 use crate::health::NodeHealth;
+use crate::windows::Windows;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,6 +52,7 @@ pub(crate) struct Context {
     config: watch::Receiver<Arc<NodeConfig>>,
     driver: Arc<DriverHandle>,
     health: Arc<NodeHealth>,
+    windows: Windows,
 }
 
 /// The place of a call in the driver's mailbox.
@@ -74,6 +76,7 @@ impl Context {
             config,
             driver: runtime.shared.clone(),
             health: Arc::default(),
+            windows: Windows::new(initial.certificate.certificate().clone(), runtime.clock),
         }
     }
 
@@ -177,6 +180,11 @@ impl Context {
     /// Returns the findings of the latest health check.
     pub(crate) fn health(&self) -> &Arc<NodeHealth> {
         &self.health
+    }
+
+    /// Returns the maintenance windows of all nodes.
+    pub(crate) fn windows(&self) -> &Windows {
+        &self.windows
     }
 
     /// Returns the state of replication and of the store.

@@ -16,6 +16,7 @@ pub(crate) mod deletions;
 mod facts;
 mod limits;
 mod local;
+mod maintenance;
 mod network;
 mod peers;
 mod published;
@@ -76,6 +77,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     deletions::check(&facts.store.deletions, facts.member, &mut findings);
     network::check(facts, &mut findings);
     peers::check(facts, &mut findings);
+    maintenance::check(facts, &mut findings);
     clocks::check(facts, &mut findings);
     quota::check(&facts.quota, facts.member, &mut findings);
 

@@ -48,6 +48,7 @@
 mod cap_sender;
 mod sink_trust;
 mod unshared_pages;
+mod windows;
 
 pub mod health;
 

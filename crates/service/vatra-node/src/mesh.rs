@@ -2,6 +2,7 @@
 
 mod frontiers;
 mod links;
+mod maintenance;
 mod members;
 mod memory;
 mod reach;
@@ -36,10 +37,13 @@ impl MeshView {
             None
         });
 
+        let state = state.unwrap_or_default();
+        context.windows().restore(state.windows.clone());
+
         MeshView {
             context,
             mesh,
-            memory: Arc::new(Mutex::new(Memory::new(state.unwrap_or_default()))),
+            memory: Arc::new(Mutex::new(Memory::new(state))),
         }
     }
 }

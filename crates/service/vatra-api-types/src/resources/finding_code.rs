@@ -86,6 +86,7 @@ finding_codes! {
     LimitNear = "limit-near",
     LinkDown = "link-down",
     LinkFallback = "link-fallback",
+    Maintenance = "maintenance",
     MemberUnreachable = "member-unreachable",
     MeshListener = "mesh-listener",
     More = "more",

@@ -80,6 +80,9 @@ pub struct MemberStatus {
     pub suppressed: u64,
     /// The member's nodes, sorted by key.
     pub nodes: Vec<NodeStatus>,
+    /// End of the maintenance window that excuses the member, if it is unreachable and has announced that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub excused_until: Option<WallMs>,
 }
 
 /// Status of a node, possibly the local one, as seen by this node.
@@ -111,6 +114,9 @@ pub struct NodeStatus {
     pub version: Option<String>,
     /// Time since which the node has derived different records from the same entries as this node.
     pub diverged_since: Option<WallMs>,
+    /// End of the maintenance window that covers the node, which may be one of its whole site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance_until: Option<WallMs>,
 }
 
 /// A forked log: its node signed two different entries with the same sequence number (equivocation).

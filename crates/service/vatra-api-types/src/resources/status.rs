@@ -89,6 +89,9 @@ pub struct Status {
     pub store: StoreStatus,
     /// Active link cuts from drills.
     pub cuts: Vec<CutStatus>,
+    /// The open maintenance windows of all nodes, sorted by key.
+    #[serde(default)]
+    pub maintenance: Vec<super::MaintenanceWindow>,
     /// The origins in quarantine at this site, each with its number of withheld changes. Counting stops at 10,000.
     #[serde(default)]
     pub quarantined: BTreeMap<String, u64>,

@@ -121,3 +121,17 @@ test('a drill marks the members and nodes that it cuts off', () => {
     'ua-2',
   ]);
 });
+
+test('a member is in maintenance if it is excused, or all of its nodes are covered', () => {
+  const [ee, lt, pl] = state.status.members;
+  const until = '2026-03-04T13:00:00Z';
+  ee.excused_until = until;
+  lt.nodes[0].maintenance_until = until;
+  pl.nodes.push({ node: 'second-key', maintenance_until: until });
+
+  const peers = peersOf({ links: [], nodes: [] });
+  assert.deepEqual(ids(peers.filter(peer => peer.isInMaintenance)).sort(), [
+    'EE',
+    'LT',
+  ]);
+});

@@ -97,6 +97,21 @@ const drills = () =>
     ),
   );
 
+const maintenance = () =>
+  (state.status.maintenance ?? []).map(
+    ({ scope, name, site, member, until, reason }) => {
+      const time = formatTime(until);
+      return item(
+        'drill',
+        '#/mesh',
+        scope === 'site'
+          ? rich('statusBar.siteMaintenance', { site, member, time })
+          : rich('statusBar.nodeMaintenance', { node: name, member, time }),
+        reason,
+      );
+    },
+  );
+
 /** @param {Api<'Status'>} status */
 function streamFailure({ name }) {
   const reason = state.streamError ?? state.attentionError;
@@ -224,6 +239,7 @@ export function renderStatusBar() {
     bar,
     attention(),
     drills(),
+    maintenance(),
     quarantines(),
     readOnly(status),
     streamFailure(status),

@@ -244,6 +244,8 @@ impl Admin {
             ledger_lost_at: self.context.site().ledger_lost_at(),
             unreadable: self.unreadable_state(&config, &trust),
             cuts: self.active_drills(),
+            own_windows: context.windows().covering(),
+            coverage: self.mesh.coverage(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
             load_failures: config.load_failures.clone(),
             unapplied: Ok(Vec::new()),

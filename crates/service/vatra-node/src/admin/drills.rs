@@ -30,7 +30,11 @@ impl Admin {
             return Err(ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("members"));
         }
 
-        Ok(self.drills.cut(request, caller.name()))
+        let drill = self.drills.cut(request, caller.name());
+        if self.context.windows().covered_until() < Some(drill.until) {
+            tracing::info!("no maintenance window covers the drill; it may page");
+        }
+        Ok(drill)
     }
 
     /// Ends all link cuts, and returns how many there were.

@@ -83,6 +83,7 @@ impl Admin {
             .collect();
 
         self.delivery.lateness.measure(&self.logs);
+        let maintenance = self.review_windows(replica);
         let facts = self.facts(replica, health, incarnations);
         let diagnosis = health::diagnose(&facts);
 
@@ -115,6 +116,7 @@ impl Admin {
             charter_hash: hex::encode(replica.charter_hash),
             store: self.store_status(&health),
             cuts: self.active_drills(),
+            maintenance,
             quarantined: BTreeMap::new(),
             state: diagnosis.state,
             healthy: diagnosis.healthy,

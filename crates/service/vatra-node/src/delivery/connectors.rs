@@ -130,10 +130,11 @@ impl Connectors {
         }
 
         // A node that cannot store misses new alerts. It still offers, because the last node must page about its failure.
+        // So does a node in maintenance, which ranks below every healthy sibling.
         let health = self.context.health();
         let bonus = if !health.is_ready() {
             0
-        } else if health.has_suspect_clock() {
+        } else if health.has_suspect_clock() || self.context.windows().is_handing_over() {
             READY_BONUS
         } else if self.context.is_recovering() {
             READY_BONUS + CLOCK_BONUS

@@ -200,13 +200,12 @@ impl Desk {
     /// Returns the items that follow from the node's health alone, whether or not they have been cleared.
     pub(crate) fn items_without_store(&self) -> Vec<AttentionItem> {
         let now = wall();
-        let mut items = self.site_items(&[], &BTreeMap::new(), now);
-        items.extend(
-            self.context
-                .health()
-                .isolated_since()
-                .map(|since| self.isolation_item(since)),
-        );
+        let cleared = BTreeMap::new();
+        let mut items = self.site_items(&[], &cleared, now);
+
+        let since = self.context.health().isolated_since();
+        let isolation = since.map(|since| self.isolation_item(since, &cleared, now));
+        items.extend(isolation.filter(|item| item.urgent));
         items
     }
 

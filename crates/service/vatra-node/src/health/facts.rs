@@ -5,7 +5,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, SuppressionStatus};
+use vatra_api_types::{
+    CutStatus, ForkStatus, MaintenanceWindow, MemberStatus, QuarantinedOrigin, SuppressionStatus,
+};
 use vatra_config::{Change, NodeConfig, NotAdmitted};
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::certificate::NodeCertificate;
@@ -17,6 +19,7 @@ use vatra_runtime::maintenance::revoked::RevokedEntries;
 use vatra_store::ReadOnlyReason;
 
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
+use crate::windows::Coverage;
 
 /// A snapshot of a node's state for diagnosis.
 #[derive(Clone, Debug)]
@@ -116,6 +119,10 @@ pub(crate) struct Facts {
     pub tokens: super::TokenFacts,
     /// Active drills.
     pub cuts: Vec<CutStatus>,
+    /// The open maintenance windows that cover this node. Empty for a stopped node.
+    pub own_windows: Vec<MaintenanceWindow>,
+    /// The absences that maintenance windows excuse. Empty for a stopped node.
+    pub coverage: Coverage,
     /// Configuration warnings.
     pub warnings: Vec<String>,
     /// The reasons why the node has not loaded its changed tokens file or sealing keys.

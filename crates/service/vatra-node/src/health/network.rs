@@ -5,6 +5,7 @@ use vatra_api_types::{LinkDownCause, LinkStatus, LinkTransport, Reachability};
 use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
 
+use super::maintenance::unless_planned;
 use super::{Code, Facts, FindingExt, Findings, finding};
 
 /// Time without any other member from which isolation is critical, in milliseconds. It outlasts a failover and the
@@ -84,7 +85,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Reports a node that reaches no other member. That is only a note at first, or if a drill is partly the cause.
+/// Reports a node that reaches no other member. That is only a note at first, during announced maintenance, or if a drill
+/// is partly the cause.
 fn check_isolation(facts: &Facts, findings: &mut Findings) {
     let others = || {
         facts
@@ -105,14 +107,16 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
     };
 
     let is_own_drill = others().any(|member| facts.cuts_off(member));
-    let is_lasting = since.plus(ISOLATED_AFTER_MS) <= facts.at;
+    let planned_until = facts.coverage.planned_isolation;
+    let unplanned_since = since.max(planned_until.unwrap_or(since));
+    let is_lasting = unplanned_since.plus(ISOLATED_AFTER_MS) <= facts.at;
     let severity = if is_lasting && !is_own_drill {
         Critical
     } else {
         Note
     };
 
-    // A peer's drill changes only the remedy, so that no other node can silence this finding.
+    // A peer's drill changes only the remedy, because its close code has no end time, unlike a maintenance window.
     let is_peers_drill = others().all(|member| member.cause == Some(LinkDownCause::Drill));
     let remedy = if is_own_drill {
         "pass on urgent alerts by telephone, or end the drill with `vatra link heal`"
@@ -125,5 +129,6 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
 
     let message =
         "this node cannot reach any other member; its alerts stay local, and it receives none";
-    findings.add(finding(severity, Code::Isolated, message, remedy).since(Some(since)));
+    let isolated = finding(severity, Code::Isolated, message, remedy).since(Some(since));
+    findings.add(unless_planned(isolated, planned_until.as_ref(), facts));
 }

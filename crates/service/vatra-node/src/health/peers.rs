@@ -14,6 +14,7 @@ use vatra_protocol::limits::STRAYS_MAX;
 use vatra_protocol::{LogId, MemberCode, RecordId};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
+use super::maintenance::unless_planned;
 use super::{Code, Facts, FindingExt, Findings, IncarnationInfo, finding};
 
 /// Replication lag at which a warning is raised, in seconds.
@@ -139,7 +140,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
             // immediately.
             Reachability::Unreachable
                 if (in_grace_period && member.since.is_none()) || facts.cuts_off(member) => {}
-            Reachability::Unreachable => report_unreachable_member(member, findings),
+            Reachability::Unreachable => report_unreachable_member(facts, member, findings),
             Reachability::Own | Reachability::Linked | Reachability::Relayed => {
                 for node in &member.nodes {
                     check_node(facts, member, node, in_grace_period, findings);
@@ -172,7 +173,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
 const UPGRADE_REMEDY: &str = "upgrade the node with the lower version, or ask its member to; until then, pass on urgent \
                               alerts by telephone unless other nodes relay them";
 
-fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
+fn report_unreachable_member(facts: &Facts, member: &MemberStatus, findings: &mut Findings) {
     let code = member.member;
     let reason = last_error(member.reason.as_deref());
     let message = if member.nodes.is_empty() {
@@ -208,11 +209,11 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
         )
     };
 
-    findings.add(
-        finding(Warning, Code::MemberUnreachable, message, remedy)
-            .about(code)
-            .since(member.since),
-    );
+    let unreachable = finding(Warning, Code::MemberUnreachable, message, remedy)
+        .about(code)
+        .since(member.since);
+    let planned_until = facts.coverage.planned_members.get(&code);
+    findings.add(unless_planned(unreachable, planned_until, facts));
 }
 
 /// Formats the reason for a link failure as the suffix of a message.
@@ -275,11 +276,11 @@ fn check_node(
                   automatically; if it is gone for good, its member must revoke it with `vatra node revoke`"
                 .to_owned(),
         };
-        findings.add(
-            finding(severity, Code::LinkDown, message, remedy)
-                .about(&name)
-                .since(node.since),
-        );
+        let link_down = finding(severity, Code::LinkDown, message, remedy)
+            .about(&name)
+            .since(node.since);
+        let planned_until = facts.coverage.planned_nodes.get(&node.node);
+        findings.add(unless_planned(link_down, planned_until, facts));
     }
 }
 
@@ -302,7 +303,18 @@ pub(super) fn check_site_quorum(facts: &Facts, findings: &mut Findings) {
             names.join(" and ")
         ),
     };
-    findings.add(finding(Warning, Code::SiteQuorum, message, remedy));
+
+    // A name can have several keys after a rebuild, of which only the newest is a sibling.
+    let planned_until = |name: &String| {
+        let certificates = facts.received_certificates.iter();
+        let named = certificates.filter(|it| it.member == facts.member && it.node == *name);
+        let newest = named.max_by_key(|it| it.serial)?;
+        facts.coverage.planned_nodes.get(&newest.key)
+    };
+    let ends = facts.unlinked_siblings.iter().map(planned_until);
+
+    let no_quorum = finding(Warning, Code::SiteQuorum, message, remedy);
+    findings.add(unless_planned(no_quorum, ends.min().flatten(), facts));
 }
 
 /// Returns whether a node with a newer key has taken the name of `old`, as when a host is rebuilt.

@@ -193,6 +193,8 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         lacks_site_quorum: false,
         unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
+        own_windows: Vec::new(),
+        coverage: Default::default(),
         warnings: config.warnings.clone(),
         load_failures: Vec::new(),
         unapplied: Ok(Vec::new()),

@@ -42,6 +42,7 @@ fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
     NodeStatus {
         version: None,
         diverged_since: None,
+        maintenance_until: None,
         node: key,
         name: name.to_owned(),
         certificate: None,
@@ -68,6 +69,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
         strays: 0,
         suppressed: 0,
         nodes: vec![node],
+        excused_until: None,
     }
 }
 
@@ -121,6 +123,8 @@ fn healthy() -> Facts {
         lacks_site_quorum: false,
         unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
+        own_windows: Vec::new(),
+        coverage: Default::default(),
         warnings: Vec::new(),
         load_failures: Vec::new(),
         unapplied: Ok(Vec::new()),

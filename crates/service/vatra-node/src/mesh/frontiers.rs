@@ -131,7 +131,7 @@ impl MeshView {
         self.memory.lock().revision
     }
 
-    /// Saves the reports of other nodes regularly, and a join or an isolation at once. Never returns.
+    /// Saves the reports of other nodes regularly, and a join, an isolation or a maintenance window at once. Never returns.
     pub(crate) async fn keep_saved(self) {
         let mut saved = self.memory.lock().state.clone();
         let mut saved_epoch = self.memory.lock().epoch();
@@ -141,7 +141,8 @@ impl MeshView {
         loop {
             let epoch = Some(self.context.trust().charter().current().epoch);
             let has_isolation_changed = self.follow_isolation().await;
-            if epoch != saved_epoch || has_isolation_changed || Instant::now() >= due_at {
+            let has_news = self.remember_windows() || has_isolation_changed || epoch != saved_epoch;
+            if has_news || Instant::now() >= due_at {
                 let result = self.save_if_changed(&mut saved).await;
                 if let Err(error) = &result
                     && !has_failed
@@ -155,6 +156,15 @@ impl MeshView {
             }
             sleep(EPOCH_CHECK_INTERVAL).await;
         }
+    }
+
+    /// Copies the maintenance windows to the state that is saved, and returns whether they have changed.
+    fn remember_windows(&self) -> bool {
+        let windows = self.context.windows().to_save();
+        let state = &mut self.memory.lock().state;
+        let has_changed = state.windows != windows;
+        state.windows = windows;
+        has_changed
     }
 
     /// Returns the start of the current isolation, if that is known. It survives a restart.
@@ -191,6 +201,7 @@ impl MeshView {
 
     /// Saves the reports of other nodes once more. If that fails, the desk only asks for more calls after the next start.
     pub(crate) async fn save_at_shutdown(&self) {
+        self.remember_windows();
         let mut nothing = SavedState::default();
         let _ = timeout(SAVE_TIMEOUT, self.save_if_changed(&mut nothing)).await;
     }

@@ -48,6 +48,7 @@ impl MeshView {
             statuses.push(status);
         }
 
+        self.add_windows(&mut statuses);
         statuses
     }
 
@@ -169,6 +170,7 @@ impl MeshView {
             diverged_since: gossip
                 .and_then(|gossip| gossip.diverged_since)
                 .map(|at| self.context.clock.wall_of(at)),
+            maintenance_until: None,
         }
     }
 
@@ -297,6 +299,7 @@ fn member_status<'a>(
         strays,
         suppressed: 0,
         nodes,
+        excused_until: None,
     }
 }
 
@@ -318,6 +321,7 @@ mod tests {
             clock_ahead_ms: None,
             version: None,
             diverged_since: None,
+            maintenance_until: None,
         }
     }
 

@@ -12,6 +12,7 @@ use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_runtime::threads::driver::EpochHeights;
 
 use super::frontiers::{Heights, Holdings};
+use crate::windows::LastWindows;
 
 /// The content of the file.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,9 @@ pub(super) struct SavedState {
     /// The start of the current isolation, which can precede the start of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) isolated_since: Option<WallMs>,
+    /// The last maintenance window of each node, including this one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) windows: LastWindows,
 }
 
 /// The entries that this node had before a member took part. The default has none.

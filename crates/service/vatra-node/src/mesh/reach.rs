@@ -137,6 +137,7 @@ mod tests {
             clock_ahead_ms: None,
             version: None,
             diverged_since: None,
+            maintenance_until: None,
         }
     }
 

@@ -16,6 +16,7 @@ mod federation;
 mod gateways;
 mod handovers;
 mod links;
+mod maintenance;
 mod news;
 mod pages;
 mod polled;

@@ -9,7 +9,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use vatra_api_types::{
-    NamedSubscription, NoticeKind, Reachability, ReplicationLag, SourceStatus, Status,
+    MaintenanceScope, NamedSubscription, NoticeKind, Reachability, ReplicationLag, SourceStatus,
+    Status,
 };
 use vatra_node::health::DeliveryDelay;
 
@@ -216,6 +217,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
 
     register_members(&mut registry, status);
     register_links(&mut registry, status);
+    register_maintenance(&mut registry, status);
     register_findings(&mut registry, status);
     registry
 }
@@ -302,6 +304,34 @@ fn register_links(registry: &mut Registry, status: &Status) {
         "link_transport",
         "1 for each established link, with the protocol that carries it",
         links,
+    );
+}
+
+/// Registers the end of the windows that cover this node.
+///
+/// Both series always exist. A rule reads the last sample of a node that is down, which must be 0 after an early end.
+fn register_maintenance(registry: &mut Registry, status: &Status) {
+    let ends = Family::<[(&str, &str); 1], Gauge>::default();
+    for scope in [MaintenanceScope::Node, MaintenanceScope::Site] {
+        let covering = status.maintenance.iter().filter(|window| {
+            let is_ours = match scope {
+                MaintenanceScope::Node => window.node == status.node,
+                MaintenanceScope::Site => {
+                    (window.member, &window.site) == (status.member, &status.site)
+                }
+            };
+            window.scope == scope && is_ours
+        });
+
+        let end = covering.map(|window| window.until.0 / 1000).max();
+        ends.get_or_create(&[("scope", scope.as_str())])
+            .set(end.unwrap_or(0).cast_signed());
+    }
+
+    registry.register(
+        "maintenance_until_seconds",
+        "Unix time at which the maintenance window of this node or of its site ends, or 0 without one",
+        ends,
     );
 }
 

@@ -156,6 +156,10 @@ export const MESSAGES = {
     '<b>DRILL</b> Disconnected from {members} until {time}: {reason}',
   'statusBar.drillAll':
     '<b>DRILL</b> Disconnected from all members until {time}: {reason}',
+  'statusBar.nodeMaintenance':
+    '<b>MAINTENANCE</b> Node {node} of {member} until {time}',
+  'statusBar.siteMaintenance':
+    '<b>MAINTENANCE</b> Site {site} of {member} until {time}',
   'statusBar.quarantine': {
     one: '<b>{origin} is in quarantine</b>: {count} change withheld',
     other: '<b>{origin} is in quarantine</b>: {count} changes withheld',
@@ -695,6 +699,7 @@ export const MESSAGES = {
   'mesh.relayed': 'Relayed',
   'mesh.relayedVia': 'Via {members}',
   'mesh.duringDrill': '{state} (drill)',
+  'mesh.duringMaintenance': '{state} (maintenance)',
   'mesh.unknown': 'Unknown',
   'mesh.version': 'Version',
   'mesh.queued': 'queued',
@@ -711,7 +716,7 @@ export const MESSAGES = {
   'drill.reasonPlaceholder': 'Reason (shown in the status bar)',
   'drill.start': 'Start drill',
   'drill.hint':
-    'You can still publish during a drill. The drill ends automatically.',
+    'You can still publish during a drill. The drill ends automatically. It may page people unless a maintenance window covers it.',
   'drill.membersRequired': 'Select at least one member.',
   'drill.started': {
     one: 'Disconnected from {count} member',

@@ -160,6 +160,10 @@ export const MESSAGES = {
     '<b>ТРЕНУВАННЯ</b> Від’єднано від {members} до {time}: {reason}',
   'statusBar.drillAll':
     '<b>ТРЕНУВАННЯ</b> Від’єднано від усіх учасників до {time}: {reason}',
+  'statusBar.nodeMaintenance':
+    '<b>ОБСЛУГОВУВАННЯ</b> Вузол {node} ({member}) до {time}',
+  'statusBar.siteMaintenance':
+    '<b>ОБСЛУГОВУВАННЯ</b> Майданчик {site} ({member}) до {time}',
   'statusBar.quarantine': {
     one: '<b>{origin} на карантині</b>: затримано {count} зміну',
     few: '<b>{origin} на карантині</b>: затримано {count} зміни',
@@ -760,6 +764,7 @@ export const MESSAGES = {
   'mesh.relayed': 'Через посередника',
   'mesh.relayedVia': 'Через {members}',
   'mesh.duringDrill': '{state} (тренування)',
+  'mesh.duringMaintenance': '{state} (обслуговування)',
   'mesh.unknown': 'Невідомо',
   'mesh.version': 'Версія',
   'mesh.queued': 'у черзі',
@@ -786,7 +791,7 @@ export const MESSAGES = {
   'drill.reasonPlaceholder': 'Причина (буде в рядку стану)',
   'drill.start': 'Почати тренування',
   'drill.hint':
-    'Під час тренування можна публікувати. Воно завершиться автоматично.',
+    'Під час тренування можна публікувати. Воно завершиться автоматично. Без вікна обслуговування воно може викликати чергових.',
   'drill.membersRequired': 'Виберіть принаймні одного учасника.',
   'drill.started': {
     one: 'Від’єднано від {count} учасника',

@@ -105,6 +105,16 @@ function versions({ nodes }) {
 }
 
 /** @param {Peer} peer */
+function stateLabel(peer) {
+  const link = linkLabel(peer);
+  if (peer.isCut) return t('mesh.duringDrill', { state: link });
+
+  return peer.isInMaintenance
+    ? t('mesh.duringMaintenance', { state: link })
+    : link;
+}
+
+/** @param {Peer} peer */
 function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
@@ -118,13 +128,7 @@ function peerRow(peer) {
       h('b', peer.label),
       peer.name !== peer.label && peer.name,
     ),
-    h(
-      'td',
-      { class: isOff && 'strong', title: peer.reason },
-      peer.isCut
-        ? t('mesh.duringDrill', { state: linkLabel(peer) })
-        : linkLabel(peer),
-    ),
+    h('td', { class: isOff && 'strong', title: peer.reason }, stateLabel(peer)),
     h(
       'td',
       peer.transports

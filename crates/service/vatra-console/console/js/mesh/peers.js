@@ -62,6 +62,10 @@ export function peersOf(mesh) {
           members.includes(peer.label) ||
           nodes.some(({ node }) => peer.keys.includes(node)),
       ),
+      isInMaintenance:
+        'excused_until' in peer ||
+        (peer.nodes.length > 0 &&
+          peer.nodes.every(node => node.maintenance_until)),
       isUp: up.length > 0,
       isUnreachable: peer.reachability === 'unreachable',
       rtt,

@@ -111,7 +111,7 @@ impl Desk {
         Some(item)
     }
 
-    /// Returns the item about an isolation of this node. It is not urgent if it has been `cleared`.
+    /// Returns the item about an isolation of this node. It is not urgent if it has been `cleared`, or is planned.
     pub(super) fn isolation(
         &self,
         situation: &Situation,
@@ -127,23 +127,41 @@ impl Desk {
             .isolated_since()
             .or(has_just_begun.then_some(now))?;
 
-        let mut item = self.isolation_item(since);
+        Some(self.isolation_item(since, cleared, now))
+    }
+
+    /// Returns the item about the isolation that this process has had `since`.
+    pub(super) fn isolation_item(
+        &self,
+        since: WallMs,
+        cleared: &ClearedTopics,
+        now: WallMs,
+    ) -> AttentionItem {
+        let at = since.plus(ISOLATED_AFTER_MS);
+        let mut item = self.site_item(AttentionKind::Isolated, "isolated", at);
 
         // A restart does not begin another isolation.
-        let began = self
+        let mut began = self
             .mesh
             .remembered_isolation()
             .map_or(since, |it| it.min(since));
-        item.set_urgent(!is_cleared(&item, cleared, began, now));
-        Some(item)
-    }
 
-    pub(super) fn isolation_item(&self, since: WallMs) -> AttentionItem {
-        self.site_item(
-            AttentionKind::Isolated,
-            "isolated",
-            since.plus(ISOLATED_AFTER_MS),
-        )
+        let planned_until = self.mesh.coverage().planned_isolation;
+        if let Some(end) = planned_until.filter(|end| *end > began) {
+            // The item is neither dropped nor postponed, because it carries the calls, and an urgent one must still page.
+            let overrun_at = end.plus(ISOLATED_AFTER_MS);
+            if now < overrun_at {
+                item.set_urgent(false);
+                return item;
+            }
+
+            // A clearing from within the window does not cover the overrun.
+            began = end;
+            item.at = at.max(overrun_at);
+        }
+
+        item.set_urgent(!is_cleared(&item, cleared, began, now));
+        item
     }
 
     /// Returns the item about the people with a shift in the next three days whom no pager can address.
