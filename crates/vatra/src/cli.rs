@@ -29,6 +29,7 @@ mod input;
 mod join;
 mod lab;
 mod link;
+mod maintenance;
 mod member;
 mod mirror;
 mod node;

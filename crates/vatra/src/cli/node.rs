@@ -25,6 +25,7 @@ use vatra_transport::DialAddress;
 use super::backup::{self, BackupArgs, RestoreArgs};
 use super::exit::Exit;
 use super::input;
+use super::maintenance::{self, MaintenanceArgs};
 use super::node_keys::{self, RevokeArgs, RotateArgs};
 use super::print::{self, Printer};
 use super::rebuild::{self, RebuildArgs};
@@ -61,6 +62,11 @@ pub(crate) enum NodeCommand {
     Key(KeyCommand),
     /// Reload a running node's configuration without a restart.
     Reload,
+    /// Announce that this node or its site will be away, so that its absence pages nobody.
+    ///
+    /// The node hands its sinks, pagers and sources to a sibling. Real alerts, urgent alerts that cannot be delivered and an
+    /// absence that outlasts the window still page.
+    Maintenance(MaintenanceArgs),
     /// Serve feeds although a restored or new node has not caught up with a peer.
     EndRecovery,
 }
@@ -152,6 +158,7 @@ pub(crate) fn run(
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
         NodeCommand::Accept(args) => signing::accept(&args, target, out)?,
         NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
+        NodeCommand::Maintenance(args) => maintenance::run(args, target, out)?,
         NodeCommand::EndRecovery => backup::end_recovery(target, out)?,
         NodeCommand::Reload => reload::run(target, out)?,
     };

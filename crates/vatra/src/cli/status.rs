@@ -4,8 +4,8 @@ use clap::Args;
 use serde_json::json;
 use vatra_api_types::routes::{ListAudiences, Live, ReadStatus, Ready};
 use vatra_api_types::{
-    CutStatus, Issue, LinkDownCause, LinkState, LinkStatus, MemberStatus, Reachability,
-    ReplicationLag, RunState, SiteMember, Status, StoreStatus,
+    CutStatus, Issue, LinkDownCause, LinkState, LinkStatus, MaintenanceWindow, MemberStatus,
+    Reachability, ReplicationLag, RunState, SiteMember, Status, StoreStatus,
 };
 use vatra_client::blocking::wait;
 use vatra_protocol::WallMs;
@@ -68,6 +68,9 @@ pub(crate) fn status(
 
     for cut in &status.cuts {
         out.line(&print::sanitize(&describe_drill(cut)))?;
+    }
+    for window in &status.maintenance {
+        out.line(&print::sanitize(&describe_window(window)))?;
     }
 
     if !status.members.is_empty() {
@@ -180,6 +183,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
     } = member.behind;
 
     let state = match &member.reason {
+        _ if member.excused_until.is_some() => format!("{} (maintenance)", reachability.as_str()),
         Some(reason) if reachability != Reachability::Linked => {
             format!(
                 "{} ({})",
@@ -324,6 +328,16 @@ fn describe_drill(drill: &CutStatus) -> String {
     } = drill;
     let peers = drill.peers();
     format!("drill: cut from {peers} until {until}: {reason} (by {by})")
+}
+
+/// Describes an open maintenance window. Only this node's own has a reason.
+fn describe_window(window: &MaintenanceWindow) -> String {
+    let until = format_time(window.until);
+    let line = format!("maintenance: {} until {until}", window.subject());
+    match (&window.reason, &window.by) {
+        (Some(reason), Some(by)) => format!("{line}: {reason} (by {by})"),
+        _ => line,
+    }
 }
 
 /// Shortens the reason why a link is down to `width` characters, unless that would cut off the versions that it names.

@@ -1,8 +1,10 @@
 //! `vatra verify`: publishes probes at the nodes of any federation, and judges where they arrive.
 //!
-//! The command uses only the HTTP API, and injects no faults. `vatra lab verify` runs the same [`Verifier`] on a lab.
+//! The command uses only the HTTP API, and injects no faults except with `--drill`. `vatra lab verify` runs the same [`Verifier`] on a lab.
 
 mod digests;
+mod drill;
+mod junit;
 mod measurements;
 mod node;
 mod report;
@@ -16,14 +18,17 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use clap::Args;
+use clap::{ArgGroup, Args};
+use vatra_protocol::MemberCode;
 
+use self::drill::Drill;
 pub(super) use self::node::{Node, concurrently};
 use self::report::Report;
 pub(super) use self::retry::{REQUEST_TIMEOUT, RetryingApi};
 pub(super) use self::verdict::{Partition, Phase, Probe};
 pub(super) use self::verifier::{Coverage, PROBES_MAX, Verifier, warn_of_interference};
 use super::exit::{Exit, usage};
+use super::maintenance::Notice;
 use super::print::{self, Printer};
 use super::target::Target;
 
@@ -31,6 +36,8 @@ use super::target::Target;
 const DEFAULT_REPORT: &str = "vatra-verify.html";
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("timed").args(["watch", "drill"])))]
+#[command(mut_arg("notice", |arg| arg.requires("drill")))]
 pub(crate) struct VerifyArgs {
     /// The API of each node, and a file with its token, which needs the role `verifier`. Without a file, the token is
     /// that of --token or VATRA_TOKEN.
@@ -39,8 +46,14 @@ pub(crate) struct VerifyArgs {
     /// Keep publishing probes until Ctrl-C, and then give the verdict.
     #[arg(long)]
     watch: bool,
-    /// Stop watching after this time, such as 10m.
-    #[arg(long = "for", value_name = "DURATION", requires = "watch", value_parser = parse_duration)]
+    /// Announce a window for this member, cut it off from all others, check both sides, heal, and check again. This delays
+    /// real alerts. List every node of the member, each with an operator token.
+    #[arg(long, value_name = "MEMBER", conflicts_with_all = ["interval", "max_delay", "out"])]
+    drill: Option<MemberCode>,
+    #[command(flatten)]
+    notice: Notice,
+    /// Stop watching, or heal the drill's partition, after this time, such as 10m. Default with --drill: 1m.
+    #[arg(long = "for", value_name = "DURATION", requires = "timed", value_parser = parse_duration)]
     duration: Option<Duration>,
     /// Time between the probes of one node while watching.
     #[arg(long, value_name = "DURATION", default_value = "2s", requires = "watch", value_parser = parse_duration)]
@@ -54,6 +67,9 @@ pub(crate) struct VerifyArgs {
     /// Write the report with its timeline to this HTML file. Default with --watch: vatra-verify.html.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Write the checks to this file as JUnit XML.
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
 }
 
 /// Runs `vatra verify`.
@@ -63,7 +79,7 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
             "verify does not accept --api or --dir; give the URL of each node as an argument",
         ));
     }
-    if let Some(duration) = args.duration {
+    if let Some(duration) = args.duration.filter(|_| args.watch) {
         watch::check_budget(duration, args.interval, args.nodes.len())?;
     }
 
@@ -72,9 +88,16 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
     // An unwritable path must not be discovered only after an hour of measurements.
     let default_path = args.watch.then(|| PathBuf::from(DEFAULT_REPORT));
     let report_path = args.out.clone().or(default_path);
-    if let Some(path) = &report_path {
+    for path in report_path.iter().chain(&args.junit) {
         report::check_writable(path)
             .with_context(|| format!("failed to write {}", path.display()))?;
+    }
+
+    if let Some(member) = args.drill {
+        if let Some((url, error)) = unusable.first_key_value() {
+            anyhow::bail!("nothing was cut, because {url} cannot be used: {error}");
+        }
+        return Drill::plan(member, &nodes, args)?.run(out);
     }
 
     warn_of_interference(&nodes, None);
@@ -101,6 +124,10 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
             .save(path)
             .with_context(|| format!("failed to write {}", path.display()))?;
         print::note(&format!("wrote the timeline to {}", path.display()));
+    }
+
+    if let Some(path) = &args.junit {
+        junit::save(path, &[("vatra verify", report.phase())])?;
     }
 
     Ok(report.exit())

@@ -81,6 +81,10 @@ impl Report {
         }
     }
 
+    pub(super) fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
     pub(super) fn exit(&self) -> Exit {
         if self.passed {
             Exit::Success

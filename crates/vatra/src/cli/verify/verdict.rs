@@ -352,7 +352,7 @@ pub(in crate::cli) struct Phase {
 pub(super) struct Check {
     pub(super) name: &'static str,
     pub(super) summary: String,
-    problems: Vec<String>,
+    pub(super) problems: Vec<String>,
 }
 
 impl Check {

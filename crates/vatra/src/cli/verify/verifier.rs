@@ -232,6 +232,25 @@ impl<'a> Verifier<'a> {
         }
     }
 
+    /// Inspects the nodes once more, and adds what has crossed the partition of `phase` or stopped responding to it.
+    pub(super) fn recheck_partition(&self, phase: &mut Phase) {
+        let Some(partition) = &phase.partition else {
+            return;
+        };
+
+        let mut probes = self.probes();
+        probes.retain(|probe| probe.partition == Some(partition.since));
+        let later = self.inspect(&Expected {
+            probes: &probes,
+            writers: &phase.nodes,
+            partition: Some(partition),
+        });
+
+        phase.findings.leaks.extend(later.leaks);
+        phase.findings.unreachable.extend(later.unreachable);
+        phase.partition_holds = Some(phase.findings.leaks.is_empty());
+    }
+
     /// Inspects the nodes until they have converged and their digests are compared, or until `timeout` has passed.
     ///
     /// Returns the last findings, and the time since which the nodes have converged, if they have.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use vatra_client::Error;
@@ -43,12 +43,7 @@ pub(super) fn run(
     interval: Duration,
     duration: Option<Duration>,
 ) -> anyhow::Result<()> {
-    let is_over = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        // The first signal ends the watch. One that arrives during the wait for the verdict ends the process.
-        signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_over))?;
-        signal_hook::flag::register(signal, Arc::clone(&is_over))?;
-    }
+    let is_over = catch_first_signal()?;
 
     let names: Vec<&str> = verifier.nodes.iter().map(|it| it.name.as_str()).collect();
     let announcement = format!("watching {}; Ctrl-C gives the verdict", names.join(", "));
@@ -80,6 +75,16 @@ pub(super) fn run(
     });
 
     Ok(())
+}
+
+/// Returns a flag that SIGINT and SIGTERM set. A signal that arrives while it is set ends the process.
+pub(super) fn catch_first_signal() -> io::Result<Arc<AtomicBool>> {
+    let flag = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_default(signal, Arc::clone(&flag))?;
+        signal_hook::flag::register(signal, Arc::clone(&flag))?;
+    }
+    Ok(flag)
 }
 
 fn watch_node(verifier: &Verifier<'_>, node: &Node, interval: Duration, is_over: &AtomicBool) {
