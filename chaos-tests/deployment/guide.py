@@ -2,7 +2,7 @@
 
 Usage: guide.py VATRA DIRECTORY. Run it as root in private network and mount namespaces.
 
-The commands run as they are written, except for example IDs. The steps that a page describes in prose, such as sending
+The commands run as they are written, except for example IDs and long waits. The steps that a page describes in prose, such as sending
 a file to another member, are the hooks in `main`. All hosts of the guide share one network stack here, so each node is
 given its own listen addresses. `systemctl` is emulated with the command lines of the units in deploy/.
 """
@@ -152,6 +152,9 @@ def play(page, before={}, unhealthy=()):
         command = re.sub(EXAMPLE_ID, lambda _: words["ID"], command)
         for example, actual in words.items():
             command = re.sub(rf"(?<= ){re.escape(example)}(?= |$)", actual, command)
+
+        if re.search(r"node maintenance .*--for| --announce| --drill", command):
+            command += " --notice 0s"
 
         print(f"{page}: {command}", flush=True)
 
@@ -406,6 +409,18 @@ def daily_operation():
             example = f"https://{code}.example:4443={code}.token"
             words[example] = f"http://127.0.1.{HOSTS[node]}:4101={code}.token"
 
+    def prepare_drill():
+        sh(
+            f"vatra token add --name drill --role operator --tlp amber {KYIV} > kyiv-1.token"
+        )
+        words["https://kyiv-1.example:4443=kyiv-1.token"] = (
+            f"http://127.0.1.{HOSTS['kyiv-1']}:4101=kyiv-1.token"
+        )
+
+        # The site has only one node so far.
+        words["https://kyiv-2.example:4443=kyiv-2.token"] = ""
+        words["UA --for 2m"] = "UA --for 1s"
+
     def enable_tls():
         sh("cat key.pem fullchain.pem > desk.pem")
         sh("install -D -m 600 -t kyiv-1/tls fullchain.pem key.pem")
@@ -428,7 +443,9 @@ def daily_operation():
     roster_tables()
     play("quarantine.md")
     play("quota.md")
-    play("verify.md", {"vatra verify": reach_both_members})
+    play("maintenance.md")
+    sh(f"vatra node maintenance --end {KYIV}")
+    play("verify.md", {"vatra verify": reach_both_members, "--drill": prepare_drill})
     play(
         "exercises.md",
         {"exercise run": start_scripted_exercise},
