@@ -2,6 +2,7 @@
 //!
 //! It does not access any node, so a history can be checked again later or on another host.
 
+mod absences;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +55,7 @@ pub const CHECKED: &[(&str, &str)] = &[
     ),
     (
         "S15",
-        "an unanswered extreme alert without a page, a page from a node that had the answer, or a cleared item that returns",
+        "an unanswered or undelivered extreme alert or an isolation without a page, a page from a node that had the answer, or a cleared item that returns",
     ),
     (
         "L1",
@@ -85,7 +86,7 @@ const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hos
     left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports duplicate_imports checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
     slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
-    reordered duplicates flips_found flips_repaired erasures rotated_keys previous_nodes";
+    reordered duplicates flips_found flips_repaired erasures rotated_keys previous_nodes windows";
 const LIMITATIONS: [&str; 3] = [
     "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
     "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
@@ -214,6 +215,8 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     for record in records.iter() {
         checker.check_retrospectively(record, scenario.duration);
     }
+
+    checker.check_absences(&records, &scenario);
 
     let panics = checker.count("vatra_panics_total");
     checker.require("O4", end, panics == 0, || {
@@ -522,6 +525,7 @@ impl<'h> Checker<'h> {
             Event::Posted { node, sink, alert } => self.check_post(at, *node, sink, *alert),
             Event::Paged { node, page } => self.check_page(at, *node, page),
             Event::Recovered { node, recovery } => self.check_recovery(at, *node, recovery),
+            Event::Announced { .. } => {}
             Event::DeskCleared { node } => self.check_pages_closed(at, *node),
             Event::Accused { node, line } => {
                 self.require("O5", at, false, || format!("node {node} logged {line}"))

@@ -30,7 +30,7 @@ fn draft(mark: u64, class: Class, body: &str) -> Value {
 const RELABEL_EVERY: u64 = 11;
 
 /// Returns a severity that moves an alert into or out of the filter of the consumers, and that sometimes pages.
-fn severity(mark: u64) -> &'static str {
+pub(super) fn severity(mark: u64) -> &'static str {
     match mark % 5 {
         0 => "extreme",
         1 => "severe",

@@ -105,6 +105,8 @@ pub enum Event {
     },
     /// The pager of the site of `node` accepted an event from that node.
     Paged { node: usize, page: Page },
+    /// A node was asked to open a maintenance window, which ends by `until`.
+    Announced { node: usize, until: u64 },
     /// The state of a node after the faults and the load have ended, before anything else was written.
     Recovered { node: usize, recovery: Recovery },
     /// An officer has cleared the list of the site of `node`, and the pager has had time to follow.
@@ -140,6 +142,7 @@ impl Event {
             | Event::Compared { node, .. }
             | Event::Posted { node, .. }
             | Event::Paged { node, .. }
+            | Event::Announced { node, .. }
             | Event::Recovered { node, .. }
             | Event::DeskCleared { node }
             | Event::Accused { node, .. }
@@ -169,6 +172,9 @@ pub struct Page {
     /// The ID that all events of one page have.
     pub subject: String,
     pub is_closed: bool,
+    /// The kind of the page's first item, if the event has one.
+    #[serde(default)]
+    pub kind: String,
     /// The first line, which has the reference code of the alert even if the pager may not read that.
     pub headline: String,
     /// The mark of the alert, if the page announces a new one that the pager may read.

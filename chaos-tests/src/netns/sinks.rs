@@ -21,7 +21,7 @@ use crate::lab::{Client, text};
 /// The address of all receivers. Only an `unplug` step keeps a node from reaching it.
 pub(super) const RECEIVERS_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 /// Minimum size of a site that has a duty desk. Its sinks must survive the loss or restore of any one node.
-const DESK_NODES_MIN: usize = 3;
+pub(super) const DESK_NODES_MIN: usize = 3;
 /// Time that a working receiver takes to respond. Two deliverers can only overlap if requests take some time.
 const RESPONSE_TIME: Duration = Duration::from_millis(30);
 /// Interval at which the operator of a single node looks whether its webhook is paused.
@@ -250,6 +250,7 @@ impl Desk {
             let page = Page {
                 subject: text(&event, "subject"),
                 is_closed: data["action"] == "closed",
+                kind: text(item, "kind"),
                 headline: text(data, "headline"),
                 announces: mark_in(&item["title"]).filter(|_| item["kind"] == "new"),
                 is_shared: data["others"] != 0,

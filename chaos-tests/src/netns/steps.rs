@@ -9,9 +9,9 @@ use anyhow::Context;
 use rustix::process::Signal;
 use vatra_sim::disk::corruption::INDEX;
 use vatra_sim::scenario::format::mesh::Version;
-use vatra_sim::scenario::format::quantity::Share;
+use vatra_sim::scenario::format::quantity::{Share, Span};
 use vatra_sim::scenario::format::selector::Label;
-use vatra_sim::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
+use vatra_sim::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Scope, Unsynced};
 use vatra_sim::scenario::network::FaultId;
 use vatra_store::engine::{Batch, Direction, EngineError, KeyRange};
 use vatra_store::{OpenError, OpenOptions, Space, Store};
@@ -77,6 +77,9 @@ impl Machine {
                 self.state().may_not_open |= *fault == DiskFault::Flip;
                 activate()?;
                 ("lies", *fault == DiskFault::Lie)
+            }
+            Action::Maintenance { period, scope, .. } => {
+                ("windows", self.announce_window(run, period.low, *scope))
             }
             Action::PowerLoss { keep, .. } => ("power_losses", self.cut_power(run, *keep)?),
             Action::Upgrade { version, .. } => {
@@ -230,6 +233,25 @@ impl Machine {
         // Files written by the harness must survive a later power loss.
         execute(command("sync -f").arg(&self.dir))?;
         Ok(true)
+    }
+
+    /// Opens a maintenance window. Returns `false` if the node is disturbed, or does not confirm it.
+    fn announce_window(&self, run: &Run, period: Span, scope: Option<Scope>) -> bool {
+        if self.state().undisturbed().is_none() {
+            return false;
+        }
+
+        let seconds = period.0.div_ceil(1_000_000).max(1);
+        let scope = scope.unwrap_or(Scope::Node);
+        let body = serde_json::json!({"scope": scope, "seconds": seconds, "reason": "chaos"});
+        let response = self.client.post("/api/v1/maintenance", &body);
+
+        // The window may be open although the response is lost.
+        run.record(Event::Announced {
+            node: self.index,
+            until: run.now() + seconds * 1_000_000,
+        });
+        response.is_ok_and(|it| it.status == 200)
     }
 
     /// Starts this machine's clone on a copy of its store. Returns `false` if there is no clone or it is already running.

@@ -54,6 +54,7 @@ mod large_events;
 mod leak_sequences;
 mod lineage;
 mod load_balancer;
+mod maintenance;
 mod many_audiences;
 mod markers;
 mod markings;

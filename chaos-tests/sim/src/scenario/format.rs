@@ -185,6 +185,7 @@ pub enum SwarmKind {
     Restore,
     Quarantine,
     Theft,
+    Maintenance,
 }
 
 /// Selection of the core: the nodes that are healed in the liveness phase and must converge.

@@ -66,6 +66,7 @@ library!(
     "bad-readers",
     "stale-consumers",
     "site-swarm",
+    "maintenance",
     "limits",
     "power-cuts",
     "big-heal",

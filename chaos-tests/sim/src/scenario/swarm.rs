@@ -8,7 +8,7 @@ use crate::scenario::format::quantity::{Between, BitRate, Bytes, Offset, Pace, S
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::text::Count;
-use crate::scenario::format::verbs::{Action, DiskFault, Receiving, Rows, Unsynced};
+use crate::scenario::format::verbs::{Action, DiskFault, Receiving, Rows, Scope, Unsynced};
 use crate::scenario::format::{Backend, Core, Expect, SCHEMA, Scenario, Swarm, SwarmKind};
 use crate::scenario::plan::{sample_span, share_of};
 
@@ -70,11 +70,12 @@ const KINDS: [SwarmKind; 15] = [
 ];
 
 /// Further kinds of fault that recur. They test sites, so generated scenarios do not have them.
-const SITE_KINDS: [SwarmKind; 4] = [
+const SITE_KINDS: [SwarmKind; 5] = [
     SwarmKind::Stop,
     SwarmKind::Unplug,
     SwarmKind::Outage,
     SwarmKind::Restore,
+    SwarmKind::Maintenance,
 ];
 
 fn spans(low: u64, high: u64) -> Between<Span> {
@@ -175,6 +176,7 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             let mode = Receiving::Dead;
             lasting(SECOND, longest * SECOND, Action::Webhook { mode, node })
         }
+        SwarmKind::Maintenance => announced_absence(at, scenario, rng),
         SwarmKind::Pause => lasting(100 * MS, 6 * SECOND, Action::Pause { node }),
         SwarmKind::Power => {
             let node = if rng.permille(150) { Nodes::All } else { node };
@@ -265,6 +267,38 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             vec![step(at, None, export), step(later(500), None, import)]
         }
     }
+}
+
+/// Generates a maintenance window, and an absence of its node that may overrun it.
+fn announced_absence(at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let names: Vec<&str> = scenario.node_names().collect();
+    let Some(node) = rng.pick(&names).map(|name| Nodes::one(name)) else {
+        return Vec::new();
+    };
+
+    let announce = Action::Maintenance {
+        node: node.clone(),
+        period: spans(5 * SECOND, 40 * SECOND),
+        scope: rng.permille(300).then_some(Scope::Site),
+    };
+
+    // An overrun pages after 30 seconds.
+    let begin = Span(at.0 + 3 * SECOND);
+    let absence = Some(spans(2 * SECOND, 90 * SECOND));
+    let leave = if rng.permille(500) {
+        step(begin, absence, Action::Unplug { node })
+    } else {
+        let restart_after = absence;
+        step(
+            begin,
+            None,
+            Action::Stop {
+                node,
+                restart_after,
+            },
+        )
+    };
+    vec![step(at, None, announce), leave]
 }
 
 /// Generates a clone of a host that forks its log, then the rotation of its key, the removal of its member, or both.

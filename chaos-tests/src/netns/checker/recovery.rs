@@ -20,12 +20,13 @@ const LATE_TIME: u64 = 5 * SECOND;
 /// Time after which a pager knows of an answer that its node has.
 const ANSWER_TIME: u64 = 3 * SECOND;
 /// The verbs that disturb no delivery.
-const HARMLESS_VERBS: [&str; 7] = [
+const HARMLESS_VERBS: [&str; 8] = [
     "backup",
     "bundle",
     "check",
     "erase",
     "import",
+    "maintenance",
     "snapshot_disk",
     "write",
 ];
@@ -74,7 +75,7 @@ impl<'h> Checker<'h> {
         self.sites.entry(node / self.site_size).or_default()
     }
 
-    fn writes_to(&self, alert: u64) -> impl Iterator<Item = &'h Write> {
+    pub(super) fn writes_to(&self, alert: u64) -> impl Iterator<Item = &'h Write> {
         let writes = self.writes.values().map(|(write, _)| *write);
         writes.filter(move |write| write.alert == alert)
     }

@@ -443,3 +443,65 @@ fn slow_recovery_from_a_step_misses_the_latency_target() {
     assert!(violated("<= 2s").is_empty());
     assert_eq!(violated("<= 1999ms"), [LATENCY_TARGET]);
 }
+
+#[test]
+fn window_excuses_neither_an_overrun_nor_an_undelivered_alert() {
+    let step = |description: &str, node, from: u64| {
+        let step = StepInterval {
+            description: description.to_owned(),
+            from_ms: from * 1_000,
+            to_ms: Some(100_000),
+            heals: true,
+            reconnections_ms: Vec::new(),
+            nodes: [node].into(),
+            links: BTreeSet::new(),
+        };
+        (from, Event::Step(step))
+    };
+    let window = |end: u64| {
+        let until = end * SECOND;
+        (1, Event::Announced { node: 3, until })
+    };
+    let page = |at, kind: &str| {
+        let page = Page {
+            kind: kind.to_owned(),
+            ..Page::default()
+        };
+        (at, Event::Paged { node: 0, page })
+    };
+    let extreme = || {
+        let write = Write {
+            began: 20 * SECOND,
+            ..write(Verb::Publish, 5, 5)
+        };
+        (20, Event::Write(write))
+    };
+
+    for (events, is_violated) in [
+        (vec![window(200)], false),
+        (vec![window(20)], true),
+        (vec![window(20), page(52, "isolated")], false),
+        (vec![window(20), page(70, "isolated")], true),
+        (vec![window(20), step("pause node=n1", 0, 30)], false),
+        (vec![window(200), extreme()], true),
+        (vec![window(200), extreme(), page(21, "new")], true),
+        (vec![window(200), extreme(), page(21, "undelivered")], false),
+    ] {
+        let began = Event::Began {
+            scenario: "schema = 1\nname = 'x'\nduration = '200s'\nmesh = { nodes = 4, site_size = 3 }\nworkload.consumers = true".to_owned(),
+            nodes: ["n1", "n2", "n3", "n4"].map(String::from).into(),
+            reproduce: String::new(),
+        };
+        let ended = Event::Ended {
+            bitten: BTreeMap::new(),
+            counters: BTreeMap::new(),
+            ineffective_steps: Vec::new(),
+        };
+
+        let mut all = vec![(0, began), step("stop node=n4", 3, 5), (999, ended)];
+        all.extend(events.clone());
+        let violated = check(all.into_iter().map(|(at, it)| (at * SECOND, it)).collect());
+        let is_reported = violated.iter().any(|invariant| invariant == "S15");
+        assert_eq!(is_reported, is_violated, "{events:?}");
+    }
+}

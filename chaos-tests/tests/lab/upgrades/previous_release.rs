@@ -14,7 +14,7 @@ use chaos_tests::clients::{run, source_path, tools_dir};
 use chaos_tests::lab::feed_consumers::Firewall;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
-use chaos_tests::lab::{Client, Lab, LabConfig, Start, binary, elements, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, Start, Topology, binary, elements, text};
 use chaos_tests::prerequisites::skip;
 use serde_json::{Value, json};
 
@@ -110,6 +110,29 @@ fn used_federation_survives_upgrade_and_return_to_its_backup() -> Result<()> {
     federation.check().context("after the loss of the store")?;
     federation.wait_until_closed(&page)?;
     federation.receivers.stop()
+}
+
+#[test]
+fn window_crosses_a_relay_of_the_previous_release() -> Result<()> {
+    let Some(previous) = previous_binary() else {
+        return Ok(());
+    };
+
+    let mut config = LabConfig::of(&["UA", "LT", "PL"]).with_topology(Topology::Line);
+    config.binary = Some(previous);
+    let mut lab = Lab::new(&config)?;
+    lab.start(1)?;
+    lab.set_binary(&chaos_tests::lab::binary::find()?);
+    lab.start(0)?;
+    lab.start(2)?;
+    lab.wait_linked(Topology::Line)?;
+
+    lab.run(0, "node maintenance --for 30m --reason upgrade --notice 0s")?;
+    lab.wait_until(60, "the window", || {
+        Ok(lab.client(2).status()?["maintenance"][0]["name"] == "ua-1")
+    })?;
+    ensure!(lab.client(1).metric("vatra_rejects_total").unwrap_or(0) == 0);
+    Ok(())
 }
 
 /// Returns the binary of the previous release, or skips the test.

@@ -104,7 +104,7 @@ macro_rules! arguments {
 arguments! {
     open: Nodes(Nodes), Links(Links), Groups(Groups), Span(Between<Span>);
     plain: LineChange, Label, Offset, Share, Bytes, Version, Act, Class, DiskFault, Unsynced, Rows,
-        Damage, Reading, Receiving
+        Damage, Reading, Receiving, Scope
 }
 
 impl<const LEAST: u64, const MOST: u64> Argument for Count<LEAST, MOST> {}
@@ -138,6 +138,8 @@ words! {
     Reading { Slow, Never, Reconnects, Lossy }
     /// The behaviour of a faulty webhook receiver.
     Receiving { Dead, Slow, Refuses }
+    /// The nodes that a maintenance window covers.
+    Scope { Node, Site }
 }
 
 macro_rules! verbs {
@@ -419,6 +421,14 @@ verbs! {
         /// failure mode of the receiver
         mode: Receiving,
         node: Nodes,
+    }
+    /// announces a maintenance window; the node keeps running
+    Maintenance = "maintenance", No {
+        node: Nodes,
+        /// length of the window, rounded up to seconds
+        period: Between<Span>,
+        /// the nodes that the window covers (default: node)
+        scope: Option<Scope>,
     }
     /// undoes all faults of links, clocks and disks, and starts the nodes that are down; a flap or swizzle goes on
     Heal = "heal", No {

@@ -214,6 +214,7 @@ pub const COUNTERS: &[Counter] = &[
         "bad_readers",
         "subscribers and webhook receivers that started to fail (netns)"
     ),
+    own!("windows", "maintenance windows that were opened (netns)"),
     own!("polls", "TAXII pages that were read (netns)"),
     own!("checks", "executed \"check\" steps"),
     Counter {

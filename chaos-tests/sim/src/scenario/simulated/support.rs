@@ -42,6 +42,7 @@ pub const UNSUPPORTED: &[Unsupported] = &[
     unsupported("truncate", "simulated stores are not files"),
     unsupported("subscriber", "simulated nodes have no streams"),
     unsupported("webhook", "simulated nodes have no streams"),
+    unsupported("maintenance", "simulated nodes page nobody"),
     unsupported("upgrade", "simulated nodes run only the current version"),
     Unsupported {
         verb: "disk",
@@ -106,6 +107,10 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     let swarm = scenario.swarm.as_ref();
     if swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Outage)) {
         let feature = "\"outage\": simulated nodes have no streams";
+        return Err(unsupported_error("swarm.kinds", feature, PROCESS_BACKENDS));
+    }
+    if swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Maintenance)) {
+        let feature = "\"maintenance\": simulated nodes page nobody";
         return Err(unsupported_error("swarm.kinds", feature, PROCESS_BACKENDS));
     }
 
