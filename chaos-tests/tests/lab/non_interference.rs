@@ -31,6 +31,7 @@ const METADATA: &[&str] = &[
     "clock_ahead_ms",
     "duty.body.at",
     "duty.body.since",
+    "site.body.has_quorum",
 ];
 
 /// Read routes that the OpenAPI document does not list, and searches for words of both labels.
