@@ -9,7 +9,7 @@ mod times;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::WallMs;
-use vatra_protocol::text::truncate;
+use vatra_protocol::text::{duration, truncate};
 
 pub use self::known::{Known, READ_TOPIC};
 pub(crate) use self::known::{adds_restriction, is_written_topic};
@@ -26,6 +26,8 @@ use crate::view::{AlertView, Scalar};
 pub const AREAS_PREFIX: &str = "Areas: ";
 /// Maximum length of a text in a brief or an attention item, in characters.
 pub const TEXT_CHARS_MAX: usize = 2_000;
+/// Age beyond which an urgent alert is late, in milliseconds.
+pub const LATE_AFTER_MS: u64 = 60_000;
 
 /// The current state of an alert as a person must know it, and how that differs from what they knew.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +46,9 @@ pub struct Brief {
     /// The first names of the areas, followed by the number of the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub areas: Option<String>,
+    /// Creation time according to the publisher's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issued_at: Option<WallMs>,
     /// Time at which the event began or is expected to begin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub onset: Option<WallMs>,
@@ -136,6 +141,7 @@ pub fn brief(alert: &AlertView, known: Option<&Known>) -> Brief {
         handling: alert.handling.clone(),
         title: text.title.to_owned(),
         areas: area::summary(&alert.areas, translation.map(|it| &it.areas)),
+        issued_at: Some(alert.issued_at),
         onset: alert.onset,
         expires: alert.expires,
         instruction: instruction.map(shorten),
@@ -190,6 +196,11 @@ fn disputed_instructions(alert: &AlertView) -> impl Iterator<Item = &str> {
         })
 }
 
+/// Formats a time in UTC to the minute.
+fn minutes(at: WallMs) -> String {
+    format!("{at:.16}").replace('T', " ")
+}
+
 /// Returns a label followed by its restrictions, such as `TLP:GREEN PAP:RED`.
 #[must_use]
 pub fn marking(tlp: Tlp, handling: &[Handling]) -> String {
@@ -218,13 +229,25 @@ impl Brief {
     /// Returns the line with the onset and the expiry, such as `From 2027-01-06 14:00 until 2027-01-06 20:00 UTC`.
     #[must_use]
     pub fn period(&self) -> Option<String> {
-        let minutes = |at: WallMs| format!("{at:.16}").replace('T', " ");
         match (self.onset.map(minutes), self.expires.map(minutes)) {
             (Some(onset), Some(expires)) => Some(format!("From {onset} until {expires} UTC")),
             (Some(onset), None) => Some(format!("From {onset} UTC")),
             (None, Some(expires)) => Some(format!("Until {expires} UTC")),
             (None, None) => None,
         }
+    }
+
+    /// Returns the line for the announcement of a late alert, such as `Issued 2027-01-04 02:23 UTC, 5 h 51 min ago`.
+    #[must_use]
+    pub fn age(&self, now: WallMs) -> Option<String> {
+        let issued_at = self.issued_at?;
+        let age_ms = now.0.saturating_sub(issued_at.0);
+        if age_ms <= LATE_AFTER_MS {
+            return None;
+        }
+
+        let age = duration(age_ms / 1_000);
+        Some(format!("Issued {} UTC, {age} ago", minutes(issued_at)))
     }
 
     /// Returns the line that says what is disputed. It has no text of the alert.

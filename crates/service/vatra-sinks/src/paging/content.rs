@@ -1,7 +1,7 @@
 //! The content of an attention event, within the clearance of its sink.
 
 use serde_json::json;
-use vatra_api_types::AttentionItem;
+use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::text::truncate;
 use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::brief::{AREAS_PREFIX, marking};
@@ -38,7 +38,7 @@ impl Composer {
 
         let mut lines = vec![page_lines("", &headline)];
         match &item {
-            Some(item) => add_content(&mut lines, item),
+            Some(item) => add_content(&mut lines, item, now),
             None => lines.extend(
                 self.acknowledger(notice)
                     .map(|(_, by)| page_lines("> by ", by)),
@@ -284,13 +284,17 @@ fn content_headline(item: &AttentionItem, notice: &Notice) -> String {
 ///
 /// A reader who has just woken up needs the current orders, and not a diff. The areas are shortened first, and disputed
 /// orders then share the room equally. Each line starts with a fixed text, so that none can imitate another page.
-fn add_content(lines: &mut Vec<String>, item: &AttentionItem) {
+fn add_content(lines: &mut Vec<String>, item: &AttentionItem, now: WallMs) {
     lines.push(page_lines(TITLE_PREFIX, &item.title));
     lines.retain(|line| !line.is_empty());
     let place_index = lines.len();
 
     let mut orders = vec![page_lines(QUOTE, &item.detail())];
     if let Some(brief) = &item.brief {
+        // In a page about a change, the age of the alert would read like that of the change.
+        if item.kind == AttentionKind::New {
+            lines.extend(brief.age(now));
+        }
         lines.extend(brief.period());
         lines.extend(brief.dispute().map(str::to_owned));
 
@@ -331,7 +335,7 @@ mod tests {
 
     use proptest::prelude::*;
     use serde_json::Value;
-    use vatra_api_types::{AttentionKind, DiffSpan, OnShift};
+    use vatra_api_types::{DiffSpan, OnShift};
     use vatra_protocol::NodeKey;
     use vatra_schema::enums::{Handling, ShiftDuty};
 
@@ -456,7 +460,7 @@ mod tests {
         };
 
         let mut lines = vec!["Headline".to_owned()];
-        add_content(&mut lines, &item);
+        add_content(&mut lines, &item, WallMs(0));
         let page = lines.join("\n");
         assert!(page.chars().count() <= MESSAGE_CHARS_MAX, "{page}");
         assert!(lines[2].chars().count() <= AREAS_CHARS_MIN, "{page}");
@@ -464,6 +468,40 @@ mod tests {
         assert!(lines[4].starts_with("DISPUTED"), "{page}");
         for letter in ['ї', 'я'] {
             assert!(page.matches(letter).count() > 300, "{page}");
+        }
+    }
+
+    #[test]
+    fn page_that_announces_a_late_alert_states_its_age() {
+        let issued_at = WallMs::parse("2027-01-04T02:23:00Z").unwrap();
+        let brief = json!({
+            "status": "active", "severity": "severe", "tlp": "green", "title": "Dam", "issued_at": issued_at,
+        });
+
+        for (kind, seconds, expected) in [
+            (AttentionKind::New, 60, &[][..]),
+            (
+                AttentionKind::New,
+                61,
+                &["Issued 2027-01-04 02:23 UTC, 1 min 1 s ago"],
+            ),
+            (
+                AttentionKind::New,
+                21_060,
+                &["Issued 2027-01-04 02:23 UTC, 5 h 51 min ago"],
+            ),
+            (AttentionKind::Changed, 21_060, &[]),
+        ] {
+            let item = AttentionItem {
+                kind,
+                brief: serde_json::from_value(brief.clone()).unwrap(),
+                ..plain_item()
+            };
+
+            let mut lines = Vec::new();
+            add_content(&mut lines, &item, issued_at.plus(seconds * 1_000));
+            lines.retain(|line| line.starts_with("Issued"));
+            assert_eq!(lines, expected);
         }
     }
 
@@ -486,7 +524,7 @@ mod tests {
             };
 
             let mut lines = Vec::new();
-            add_content(&mut lines, &item);
+            add_content(&mut lines, &item, WallMs(0));
             for line in lines.join("\n").lines() {
                 assert_inert(line);
                 let prefixes = ["Title:", "Areas:", ">", "DISPUTED:", "Other instruction:", "…"];

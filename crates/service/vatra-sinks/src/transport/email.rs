@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use lettre::message::{Mailbox, SinglePart};
 use tokio::time::Instant;
-use vatra_protocol::FieldError;
+use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::alert_text::AlertText;
 use vatra_schema::brief::Brief;
+use vatra_stream::clock::wall;
 
 use self::relay::Relay;
 use crate::config::SinkConfig;
@@ -155,7 +156,7 @@ impl Email {
         on_served: OnServed<'_>,
     ) -> Result<(), SendError> {
         let thread = message.attribute("subject");
-        let mail = self.format(&people::mail_id(message), thread, &compose(message))?;
+        let mail = self.format(&people::mail_id(message), thread, &compose(message, wall()))?;
         self.send_copies(&mail, Addressees::default(), &mut message.served, on_served)
             .await
     }
@@ -349,7 +350,7 @@ fn invalid_address(field: &str) -> FieldError {
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.
 ///
 /// Subjects appear in relay logs and on lock screens, so the title of a sealed record is only in the body.
-fn compose(message: &Message) -> Content {
+fn compose(message: &Message, now: WallMs) -> Content {
     let data = &message.event["data"];
     let field = |name| message.field(name).unwrap_or_default();
     let brief = message.brief();
@@ -390,6 +391,9 @@ fn compose(message: &Message) -> Content {
     let mut paragraphs = vec![heading];
     if let Some(brief) = &brief {
         paragraphs.extend(brief.place());
+        if message.attribute("type").ends_with(".created") {
+            paragraphs.extend(brief.age(now));
+        }
         paragraphs.extend(brief.period());
         paragraphs.extend(brief.dispute().map(str::to_owned));
     }
