@@ -32,6 +32,9 @@ const METADATA: &[&str] = &[
     "duty.body.at",
     "duty.body.since",
     "site.body.has_quorum",
+    "outages.body.since",
+    "outages.body.until",
+    "outages.body.availability",
 ];
 
 /// Read routes that the OpenAPI document does not list, and searches for words of both labels.

@@ -575,7 +575,7 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Resume { .. } => "resume",
         Message::Pulses { .. } => "pulses",
         Message::Rejected { .. } => "refused",
-        Message::Site { .. } => "site",
+        Message::Site { .. } | Message::WantOutages { .. } | Message::Outages { .. } => "site",
         Message::Unknown { .. } => "unknown",
     }
 }

@@ -135,6 +135,42 @@ fn window_crosses_a_relay_of_the_previous_release() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn sibling_without_a_record_of_outages_stays_healthy_and_is_named() -> Result<()> {
+    let Some(previous) = previous_binary() else {
+        return Ok(());
+    };
+
+    let config = LabConfig {
+        binary: Some(previous),
+        ..LabConfig::of(&["UA"]).with_site_size(2)
+    };
+    let mut lab = Lab::running(&config)?;
+    let keeps_record = lab.client(1).get("/api/v1/outages")?.status == 200;
+
+    lab.node_mut(0).stop()?;
+    lab.set_binary(&binary::find()?);
+    lab.start(0)?;
+    lab.wait_linked(config.topology)?;
+
+    let silent = Vec::from_iter((!keeps_record).then(|| lab.node(1).name()));
+    lab.wait_until(SECONDS_MAX, "the request and the report", || {
+        let report = lab.client(0).read("/api/v1/outages")?;
+        let is_ignored = lab
+            .node(1)
+            .log()?
+            .contains("ignored a message of a later version");
+        Ok(report["silent_nodes"] == json!(silent) && is_ignored != keeps_record)
+    })?;
+
+    lab.wait_until(SECONDS_MAX, "a healthy sibling", || {
+        Ok(lab.client(1).status()?["healthy"] == true)
+    })?;
+    assert_eq!(lab.client(1).finding("site-format")?, None);
+    assert!(!lab.node(1).log()?.contains("rejected frame"));
+    Ok(())
+}
+
 /// Returns the binary of the previous release, or skips the test.
 fn previous_binary() -> Option<PathBuf> {
     let binary = env::var_os(PREVIOUS_VARIABLE);

@@ -129,6 +129,21 @@ pub enum Message {
     CharterPart(CharterPart),
     /// Requests the part of the receiver's charter that starts at `offset`, in bytes.
     WantCharterPart { offset: u64 },
+    /// Requests what another node of the same site has recorded about outages in a period.
+    WantOutages {
+        /// Request id, unique among the sender's requests of this kind.
+        request: u32,
+        since: WallMs,
+        until: WallMs,
+    },
+    /// A part of the response to [`Message::WantOutages`], opaque to this layer.
+    Outages {
+        request: u32,
+        /// Whether this part completes the response.
+        is_last: bool,
+        /// At most [`OUTAGES_PART_BYTES_MAX`] bytes.
+        bytes: Vec<u8>,
+    },
     /// A received message of a later version, which is ignored.
     Unknown { number: u32 },
 }
@@ -152,6 +167,8 @@ pub const CHARTER_PART_BYTES_MAX: usize = 768 * 1024;
 pub const REJECT_REASON_BYTES_MAX: usize = 1024;
 /// Maximum size of the payload of [`Message::Site`], in bytes.
 pub const SITE_BYTES_MAX: usize = 512 * 1024;
+/// Maximum size of the payload of [`Message::Outages`], in bytes.
+pub const OUTAGES_PART_BYTES_MAX: usize = 64 * 1024;
 
 /// The sender's strays for a forked log: all of them in response to a request, and otherwise only new ones.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

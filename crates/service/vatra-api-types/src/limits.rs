@@ -50,6 +50,8 @@ pub const PAGE_ITEMS_DEFAULT: usize = 100;
 pub const PAGE_ITEMS_MAX: usize = 1000;
 /// Maximum number of one member's alerts in a duty report. Those that have responses are counted separately.
 pub const DUTY_ALERTS_MAX: usize = 100;
+/// Maximum number of outages in a report, and of late alerts.
+pub const OUTAGE_ROWS_MAX: usize = 10_000;
 /// Maximum number of attention items of one kind about one member. Urgent and extreme ones are counted separately.
 pub const ATTENTION_KIND_ITEMS_MAX: usize = 50;
 /// Maximum number of attention items that are listed for one acknowledgement, and that it may name.

@@ -258,6 +258,14 @@ routes! {
     /// Get the mesh topology
     GET "/api/v1/mesh" READ ReadMesh {} -> MeshStatus => desk::mesh;
 
+    /// Get the site's outages, the availability of each member, and the urgent alerts that were late
+    GET "/api/v1/outages" READ ReadOutages {
+        /// Start of the period. Defaults to 24 hours before its end
+        since: Option<WallMs>,
+        /// End of the period. Defaults to the current time, which it never exceeds
+        until: Option<WallMs>,
+    } -> OutageReport => outages::report;
+
     /// Create a single-use console login code for the current token, valid for one minute
     POST "/api/v1/login-codes" READ OfferLogin {} -> LoginCode => login::create_code;
 

@@ -15,6 +15,7 @@ pub(crate) mod links;
 pub(crate) mod login;
 pub(crate) mod maintenance;
 pub(crate) mod node;
+pub(crate) mod outages;
 mod pages;
 pub(crate) mod quarantine;
 mod records;

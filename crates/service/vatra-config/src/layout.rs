@@ -53,6 +53,8 @@ node_files! {
     ALARM_SENDERS_FILE = "alarm-senders.json", IfNeverRun;
     /// The open pages that no other node of the site may know of.
     OPEN_PAGES_FILE = "open-pages.json", IfNeverRun;
+    /// The record of outages and of the delivery times of urgent alerts.
+    OUTAGES_FILE = "outages.jsonl", IfNeverRun;
     /// The progress of each audit sink.
     AUDIT_CURSORS_DIR = "audit-cursors", IfNeverRun;
     /// The latest version timestamp that TAXII or a feed has served.
@@ -92,6 +94,8 @@ node_files! {
     ERASURES_FILE = "erasures", Excluded;
     /// What other nodes have last reported to store, and what this node stored when each member joined.
     DESK_FILE = "desk.json", Excluded;
+    /// The time at which the node was last running, which dates a crash.
+    ALIVE_FILE = "alive", Excluded;
     /// The time of the latest backup.
     LATEST_BACKUP_FILE = "latest-backup.json", Excluded;
     /// The token for health checks, reloads and backups. The node replaces it at every start.

@@ -42,6 +42,7 @@ use crate::desk::Desk;
 use crate::health::Shortage;
 use crate::import::{Imports, Sources};
 use crate::mesh::MeshView;
+use crate::outages::Outages;
 use crate::read::{Catalog, StoredLogs};
 
 /// Administration of a running node.
@@ -58,6 +59,7 @@ pub struct Admin {
     pub(crate) desk: Desk,
     pub(crate) imports: Arc<Imports>,
     pub(crate) sources: Arc<Sources>,
+    pub(crate) outages: Arc<Outages>,
     pub(crate) reloads: mpsc::Sender<ReloadReply>,
     /// Software version and build.
     pub(crate) version: &'static str,

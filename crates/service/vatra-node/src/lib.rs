@@ -6,6 +6,7 @@
 //!
 //! - [`read`] decides which records a [`Caller`](vatra_runtime::caller::Caller) sees. All other features obtain records from it.
 //! - [`records`] writes alerts, responses and contacts.
+//! - [`outages`] records and reports outages and late alerts.
 //! - [`desk`] provides the board, the attention list, the shift report and claims.
 //! - [`delivery`] runs named subscriptions and sinks.
 //! - [`import`] imports documents, polls sources and keeps the inbox.
@@ -58,6 +59,7 @@ mod mesh;
 
 pub mod read;
 
+pub mod outages;
 pub mod records;
 
 pub mod desk;

@@ -28,6 +28,7 @@ use crate::delivery::{Delivery, Subscriptions};
 use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
+use crate::outages::Outages;
 use crate::read::{Catalog, RecordReader, StoredLogs};
 use crate::records::{Arrivals, Records};
 
@@ -147,6 +148,7 @@ impl Node {
         tasks.spawn_on(arrivals.clone().follow(), clients);
         tasks.spawn_on(handle.0.records.clone().follow_false_positives(), clients);
         tasks.spawn_on(handle.0.catalog.budgets.clone().run(), clients);
+        tasks.spawn_on(handle.0.admin.outages.clone().run(), clients);
 
         Ok(Node {
             runtime,
@@ -214,6 +216,7 @@ impl Node {
         // Alerts have kept arriving while the API drained its connections.
         self.arrivals.confirm();
         self.handle.0.admin.mesh.save_at_shutdown().await;
+        self.handle.0.admin.outages.save_at_shutdown().await;
 
         let audit = &self.runtime.shared.audit;
         audit.summarise();
@@ -298,6 +301,13 @@ impl NodeHandle {
             imports.clone(),
         ));
 
+        let outages = Arc::new(Outages::new(
+            context.clone(),
+            catalog.clone(),
+            mesh.clone(),
+            driver.outage_exchange.clone(),
+        ));
+
         let admin = Arc::new(Admin {
             context: context.clone(),
             catalog: catalog.clone(),
@@ -311,6 +321,7 @@ impl NodeHandle {
             desk: desk.clone(),
             imports: imports.clone(),
             sources: sources.clone(),
+            outages,
             reloads,
             version,
             token_use: Mutex::default(),
@@ -378,6 +389,12 @@ impl NodeHandle {
     #[must_use]
     pub fn inbox(&self) -> &Inbox {
         &self.0.inbox
+    }
+
+    /// Returns the record of outages and late alerts.
+    #[must_use]
+    pub fn outages(&self) -> &Arc<Outages> {
+        &self.0.admin.outages
     }
 
     /// Returns the operations on the node itself.

@@ -9,6 +9,7 @@ use vatra_api_types::{
 };
 use vatra_client::blocking::wait;
 use vatra_protocol::WallMs;
+use vatra_protocol::text::duration;
 use vatra_protocol::wire::REJECT_REASON_BYTES_MAX;
 
 use super::exit::Exit;
@@ -209,7 +210,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
     vec![
         member.member.to_string(),
         state,
-        or_dash(member.since.map(format_time)),
+        or_dash(member.unreachable_since.or(member.since).map(format_time)),
         or_dash(behind),
         or_dash(eta_seconds.map(|eta| format!("in {}", duration(eta)))),
         or_dash(forked),
@@ -236,16 +237,6 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 /// Formats a time in UTC to the second, such as `2026-11-24 02:30:05`.
 pub(crate) fn format_time(time: WallMs) -> String {
     format!("{:.19}", time.to_string().replace('T', " "))
-}
-
-/// Formats a number of seconds with at most two units, such as `45 s`, `3 min 5 s`, `2 h 7 min` or `3 d 4 h`.
-fn duration(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
-        3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds % 3_600 / 60),
-        _ => format!("{} d {} h", seconds / 86_400, seconds % 86_400 / 3_600),
-    }
 }
 
 /// Prints the node's digest, followed by one line per audience, in a format that scripts can compare.

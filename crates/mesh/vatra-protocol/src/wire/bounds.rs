@@ -3,8 +3,8 @@
 use thiserror::Error;
 
 use super::{
-    EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX,
-    SITE_BYTES_MAX,
+    EntriesFrame, MESSAGE_LOGS_MAX, Message, OUTAGES_PART_BYTES_MAX, PULSE_BYTES_MAX, PULSES_MAX,
+    REJECT_REASON_BYTES_MAX, SITE_BYTES_MAX,
 };
 use crate::certificate::LATER_CERTIFICATE_BYTES_MAX;
 use crate::limits::{
@@ -74,10 +74,14 @@ impl Message {
             Message::Site { bytes } => {
                 check_limit("site message bytes", SITE_BYTES_MAX, bytes.len())
             }
+            Message::Outages { bytes, .. } => {
+                check_limit("outage bytes", OUTAGES_PART_BYTES_MAX, bytes.len())
+            }
             Message::IncompatibleHello { .. }
             | Message::Unknown { .. }
             | Message::WantCharter { .. }
             | Message::WantCharterPart { .. }
+            | Message::WantOutages { .. }
             | Message::Resume { .. }
             | Message::Want(_)
             | Message::Done { .. }
@@ -275,6 +279,15 @@ mod tests {
                 "site message bytes",
                 SITE_BYTES_MAX,
                 Box::new(|n| Message::Site { bytes: vec![0; n] }),
+            ),
+            (
+                "outage bytes",
+                OUTAGES_PART_BYTES_MAX,
+                Box::new(|n| Message::Outages {
+                    request: 1,
+                    is_last: true,
+                    bytes: vec![0; n],
+                }),
             ),
             ("listed strays", MESSAGE_STRAYS_MAX, Box::new(list)),
             ("requested strays", WANT_STRAYS_MAX, Box::new(strays)),

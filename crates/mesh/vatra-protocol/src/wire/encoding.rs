@@ -31,6 +31,9 @@ const REJECTED: u32 = 17;
 const SITE: u32 = 18;
 const CHARTER_PART: u32 = 19;
 const WANT_CHARTER_PART: u32 = 20;
+// Number 21 is never assigned, because the frozen corpus uses it as an unknown message.
+const WANT_OUTAGES: u32 = 22;
+const OUTAGES: u32 = 23;
 
 impl Message {
     /// Decodes the unpacked content of a frame. Fields that a later version has appended are ignored.
@@ -74,6 +77,16 @@ impl Encode for Message {
             Message::Site { bytes } => (SITE, bytes).encode(encoder),
             Message::CharterPart(part) => (CHARTER_PART, part).encode(encoder),
             Message::WantCharterPart { offset } => (WANT_CHARTER_PART, offset).encode(encoder),
+            Message::WantOutages {
+                request,
+                since,
+                until,
+            } => (WANT_OUTAGES, request, since, until).encode(encoder),
+            Message::Outages {
+                request,
+                is_last,
+                bytes,
+            } => (OUTAGES, request, is_last, bytes).encode(encoder),
             Message::Unknown { number } => number.encode(encoder),
         }
     }
@@ -134,6 +147,16 @@ impl Decode<()> for Message {
             CHARTER_PART => Message::CharterPart(Decode::decode(decoder)?),
             WANT_CHARTER_PART => Message::WantCharterPart {
                 offset: Decode::decode(decoder)?,
+            },
+            WANT_OUTAGES => Message::WantOutages {
+                request: Decode::decode(decoder)?,
+                since: Decode::decode(decoder)?,
+                until: Decode::decode(decoder)?,
+            },
+            OUTAGES => Message::Outages {
+                request: Decode::decode(decoder)?,
+                is_last: Decode::decode(decoder)?,
+                bytes: Decode::decode(decoder)?,
             },
             number => Message::Unknown { number },
         })
@@ -277,6 +300,25 @@ mod tests {
             Message::from_bytes(&[0xfb, 0, 1]),
             Ok(Message::Unknown { number: 256 })
         );
+    }
+
+    #[test]
+    fn messages_about_outages_have_the_encoding_of_the_specification() {
+        let request = Message::WantOutages {
+            request: 7,
+            since: WallMs(1),
+            until: WallMs(2),
+        };
+        let response = Message::Outages {
+            request: 7,
+            is_last: true,
+            bytes: vec![9],
+        };
+
+        for (message, bytes) in [(request, &[22, 7, 1, 2][..]), (response, &[23, 7, 1, 1, 9])] {
+            assert_eq!(codec::encode(&message), bytes);
+            assert_eq!(Message::from_bytes(bytes), Ok(message));
+        }
     }
 
     #[test]

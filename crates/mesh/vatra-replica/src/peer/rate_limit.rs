@@ -87,6 +87,8 @@ impl RateLimiter {
             | Message::WantStrayList { .. }
             | Message::StrayList(_)
             | Message::WantStrays { .. }
+            | Message::WantOutages { .. }
+            | Message::Outages { .. }
             | Message::Site { .. } => (SMALL, SMALL_MAX),
             Message::Beacon(_) | Message::Unknown { .. } => (SMALL, RELAYED_MAX),
             // These are bounded elsewhere: one hello is accepted per link, responses follow our own requests, and

@@ -250,7 +250,9 @@ impl Replica {
             // The driver handles these itself, or passes them in as inputs of their own.
             Message::Beacon(_) => return Err(Reject::Unexpected("unverified beacon")),
             Message::Entries(_) => return Err(Reject::Unexpected("unverified entries")),
-            Message::Site { .. } => return Err(Reject::Unexpected("site message")),
+            Message::Site { .. } | Message::WantOutages { .. } | Message::Outages { .. } => {
+                return Err(Reject::Unexpected("site message"));
+            }
         }
 
         Ok(())

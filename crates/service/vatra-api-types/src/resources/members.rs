@@ -62,6 +62,10 @@ pub struct MemberStatus {
     /// Start of the current state: when the oldest live link came up, when the last link went down, or when the member
     /// was last seen. Null if it has not been seen since the process started.
     pub since: Option<WallMs>,
+    /// Time at which this node lost contact with the member, or began to miss it. Unlike `since`, it survives a restart.
+    /// Absent while the member is reachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable_since: Option<WallMs>,
     /// Reason why there is no direct link, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

@@ -66,7 +66,12 @@ impl Admin {
 
     pub(crate) async fn publish_findings(self: &Arc<Self>) {
         let findings = match self.check().await.map_err(|failure| *failure) {
-            Ok(report) => report.diagnosis.findings,
+            Ok(report) => {
+                // An outdated report repeats old reachability, so only a new one is recorded.
+                self.outages
+                    .observe(&report.status, &report.diagnosis.findings);
+                report.diagnosis.findings
+            }
             Err(failure) => match self.outdated_report(failure.clone()) {
                 Ok(report) => report.diagnosis.findings,
                 Err(_) => vec![failure],

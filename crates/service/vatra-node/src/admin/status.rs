@@ -107,7 +107,9 @@ impl Admin {
                 .iter()
                 .map(|(member, lag)| (*member, behind(lag)))
                 .collect(),
-            members: self.mesh.members(replica),
+            members: self
+                .outages
+                .with_unreachable_since(self.mesh.members(replica)),
             incarnations: local_incarnations,
             forks: self.mesh.forks(replica),
             suppressed: self.context.suppressed_changes().by_member().values().sum(),

@@ -61,6 +61,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
         member: code(member),
         reachability: node.reachability,
         since: node.since,
+        unreachable_since: None,
         reason: None,
         cause: None,
         last_seen_at: node.last_seen_at,

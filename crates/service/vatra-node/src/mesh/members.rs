@@ -291,6 +291,7 @@ fn member_status<'a>(
         member,
         reachability,
         since,
+        unreachable_since: None,
         reason: last_lost.and_then(|node| node.reason.clone()),
         cause: last_lost.and_then(|node| node.cause),
         last_seen_at: last_seen,

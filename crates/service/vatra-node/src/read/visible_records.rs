@@ -28,7 +28,7 @@ use super::request::Request;
 use super::visibility::Scope;
 
 /// Number of rows scanned before the listing's read lock is released, so that a long scan does not block the driver.
-const ROWS_PER_LOCK: usize = 32_768;
+pub(super) const ROWS_PER_LOCK: usize = 32_768;
 
 /// The records that one caller sees. Methods that load a record block on the disk.
 pub(crate) struct VisibleRecords<'a> {

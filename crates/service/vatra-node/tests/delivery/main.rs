@@ -18,6 +18,7 @@ mod handovers;
 mod links;
 mod maintenance;
 mod news;
+mod outages;
 mod pages;
 mod polled;
 mod rebuilds;

@@ -43,6 +43,7 @@ use crate::threads::scrub::Scrub;
 use crate::threads::search_index::SearchIndex;
 use crate::threads::serve_queue::ServeQueue;
 use crate::threads::served::ServedFile;
+use crate::threads::site::outage_exchange::OutageExchange;
 
 /// Maximum number of changes per round. Larger rounds would make the next alert wait for a longer commit.
 pub const ROUND_CHANGES_MAX: usize = 1024;
@@ -181,6 +182,8 @@ pub struct DriverHandle {
     pub disk: Arc<DiskWait>,
     /// The site's Raft group.
     pub site: Arc<Site>,
+    /// The exchange of outage records within the site.
+    pub outage_exchange: Arc<OutageExchange>,
     /// Descriptions of the rows about other nodes that could not be read at startup.
     pub unreadable_rows: Vec<String>,
     /// Set when a peer reveals that the site's only node was rolled back, until its sinks have been paused.

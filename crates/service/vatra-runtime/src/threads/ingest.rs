@@ -31,6 +31,7 @@ use crate::threads::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::threads::names::current_name_of;
 use crate::threads::rate_limit::{OriginRate, PushRateLimiter};
 use crate::threads::site::early_messages::{EarlyMessage, EarlyMessages};
+use crate::threads::site::outage_exchange::OutageExchange;
 use crate::threads::trace;
 
 /// The current trust state, replaced atomically when it changes.
@@ -69,6 +70,8 @@ pub(crate) struct Ingest {
     /// The site and this node's certificate. Set only for the control lane, which carries site messages.
     pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
     pub(crate) early_site_messages: EarlyMessages,
+    /// Set only for the control lane, like `site`.
+    pub(crate) outage_exchange: Option<Arc<OutageExchange>>,
     /// The beacons that were verified last, newest first.
     pub(crate) recent_beacons: VecDeque<CheckedBeacon>,
 }
@@ -98,6 +101,7 @@ impl Ingest {
             response_origins,
             site: None,
             early_site_messages: EarlyMessages::default(),
+            outage_exchange: None,
             recent_beacons: VecDeque::new(),
         }
     }
@@ -247,6 +251,24 @@ impl Ingest {
                 self.deliver_to_site(&trust, node, &bytes)?;
                 Vec::new()
             }
+            Message::WantOutages {
+                request,
+                since,
+                until,
+            } => {
+                self.outage_exchange()?
+                    .receive_request(node, request, since, until);
+                Vec::new()
+            }
+            Message::Outages {
+                request,
+                is_last,
+                bytes,
+            } => {
+                self.outage_exchange()?
+                    .receive_part(node, request, &bytes, is_last);
+                Vec::new()
+            }
             message => {
                 // Queue `Done` under the origin of the response's last entries, so that fair scheduling cannot move it
                 // ahead of them.
@@ -261,6 +283,11 @@ impl Ingest {
                 vec![(Weight::small(Producer::of(origin.unwrap_or(node))), input)]
             }
         })
+    }
+
+    fn outage_exchange(&self) -> Result<&OutageExchange, Reject> {
+        let exchange = self.outage_exchange.as_deref();
+        exchange.ok_or(Reject::Unexpected("outage message on the wrong lane"))
     }
 
     /// Passes a message to the site, if `node` is a reading node of that site.

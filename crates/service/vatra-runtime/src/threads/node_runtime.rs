@@ -38,6 +38,7 @@ use crate::metrics::disk_wait::DiskWait;
 use crate::metrics::{Metrics, mesh as mesh_metrics};
 use crate::startup::{fence_path, open_waiting_for_lock, start_core, start_workers};
 use crate::threads::site::SiteHost;
+use crate::threads::site::outage_exchange::OutageExchange;
 
 /// The network and the disk on which a node runs (ADR 0124).
 pub struct Platform {
@@ -218,7 +219,8 @@ impl NodeRuntime {
             quarantine: applied.map(|rules| rules.0.clone()).unwrap_or_default(),
             ledger,
         };
-        let site = Arc::new(Site::start(Arc::new(host), me.key, history));
+        let host = Arc::new(host);
+        let site = Arc::new(Site::start(host.clone(), me.key, history));
 
         core.set_workers(start_workers()?);
 
@@ -257,6 +259,7 @@ impl NodeRuntime {
             pulse: watch::Sender::new(Instant::now()),
             disk,
             site,
+            outage_exchange: Arc::new(OutageExchange::new(host)),
             unreadable_rows: address_book.unreadable_rows(),
             has_unchecked_sinks: false.into(),
             is_recovering: Arc::new(core.recovery().is_recovering.into()),

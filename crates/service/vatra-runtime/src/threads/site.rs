@@ -2,6 +2,7 @@
 
 pub(crate) mod early_messages;
 pub mod host;
+pub mod outage_exchange;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

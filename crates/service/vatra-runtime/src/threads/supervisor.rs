@@ -107,6 +107,7 @@ pub(super) fn start_threads(
     // The control lane runs as a task, because site messages need a Tokio runtime.
     let control_ingest = Ingest {
         site: Some((shared.site.clone(), me.clone())),
+        outage_exchange: Some(shared.outage_exchange.clone()),
         ..ingest()
     };
     let link_events = lifecycle::run(
