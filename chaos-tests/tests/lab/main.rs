@@ -64,6 +64,7 @@ mod mirrors;
 mod mounted_files;
 mod network;
 mod non_interference;
+mod outages;
 mod outputs;
 mod partitions;
 mod poison;

@@ -35,6 +35,7 @@ mod mirror;
 mod node;
 mod node_connectors;
 mod node_keys;
+mod outages;
 mod peer;
 mod print;
 mod privileges;
@@ -126,6 +127,8 @@ enum Command {
     Status(status::StatusArgs),
     /// Diagnose a running or stopped node and suggest fixes.
     Doctor(doctor::DoctorArgs),
+    /// Show when this site was down or cut off, each member's availability, and the urgent alerts that were late.
+    Outages(outages::OutagesArgs),
     /// Print the digests of this node's records (comparable between nodes of one schema).
     Digest,
     /// Withhold the new records of a member or node from this site's users.
@@ -276,6 +279,7 @@ fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
         Command::Audit(command) => audit::run(command, &target, &mut out)?,
         Command::Status(args) => status::status(&args, &target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,
+        Command::Outages(args) => outages::run(&args, &target, &mut out)?,
         Command::Digest => status::digest(&target, &mut out)?,
         Command::Quarantine(command) => quarantine::run(&command, &target.connect()?, &mut out)?,
         Command::Link(command) => link::run(command, &target, &mut out)?,

@@ -17,7 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Everyday tasks",
         &[
-            "console", "duty", "alert", "search", "contact", "status", "doctor",
+            "console", "duty", "alert", "search", "contact", "status", "doctor", "outages",
         ],
     ),
     ("Trials and drills", &["lab", "verify", "exercise", "link"]),
