@@ -126,7 +126,7 @@ declare global {
   /** A member's entry in `/status`. */
   type Connection = Pick<
     Api<'MemberStatus'>,
-    'reachability' | 'since' | 'reason' | 'nodes'
+    'reachability' | 'since' | 'unreachable_since' | 'reason' | 'nodes'
   > & {
     behind: Pick<Api<'MemberStatus'>['behind'], 'entries' | 'eta_seconds'>;
   };

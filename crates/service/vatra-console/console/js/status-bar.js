@@ -10,6 +10,7 @@ import state, {
   onDuty,
   otherMembers,
   ownContacts,
+  unreachableSince,
 } from './lib/state.js';
 import { h, patch, required, separated } from './lib/dom.js';
 import { attentionItems, callsTo, pageOf, headline } from './lib/attention.js';
@@ -162,7 +163,7 @@ function outages(others, unreachable) {
   }
 
   return unreachable.map(member => {
-    const { since } = connectionOf(member);
+    const since = unreachableSince(member);
     const count = callsTo(member).length;
 
     return item(

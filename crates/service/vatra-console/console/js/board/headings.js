@@ -8,6 +8,7 @@ import {
   ownMember,
   statusOf,
   unreachableLabel,
+  unreachableSince,
 } from '../lib/state.js';
 import { h, srOnly } from '../lib/dom.js';
 import { label, t } from '../lib/i18n.js';
@@ -84,13 +85,14 @@ export function columnHeadings(columns, isWide) {
  * @param {boolean} isNarrow
  */
 function connectionNote(member, isNarrow) {
-  const { behind, since } = connectionOf(member);
+  const { behind } = connectionOf(member);
   if (!isUnreachable(member)) {
     return (
       behind.entries > 0 && h('small', { class: 'late' }, `−${behind.entries}`)
     );
   }
 
+  const since = unreachableSince(member);
   const time = formatTime(since);
   const text = since && !isNarrow ? t('member.since', { time }) : time;
   return h(

@@ -138,10 +138,19 @@ export const connectionOf = member =>
 export const isUnreachable = member =>
   connectionOf(member).reachability === 'unreachable';
 
+/**
+ * Returns the time since which an unreachable member has been so, or null if it has never been seen.
+ * @param {string} member
+ */
+export function unreachableSince(member) {
+  const { unreachable_since, since } = connectionOf(member);
+  return unreachable_since ?? since;
+}
+
 /** Returns the time at which an isolated node lost the last other member, or undefined if it has never seen one. */
 export const isolatedSince = () =>
   otherMembers()
-    .flatMap(member => connectionOf(member).since ?? [])
+    .flatMap(member => unreachableSince(member) ?? [])
     .sort((a, b) => Date.parse(a) - Date.parse(b))
     .at(-1);
 
@@ -150,7 +159,7 @@ export const isolatedSince = () =>
  * @param {string} member
  */
 export function unreachableLabel(member) {
-  const { since } = connectionOf(member);
+  const since = unreachableSince(member);
   return since
     ? t('member.unreachableSince', { time: formatTime(since) })
     : t('member.neverSeen');

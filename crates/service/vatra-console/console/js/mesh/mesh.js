@@ -7,6 +7,7 @@ import { drillControls } from './drill.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
 import { peersOf } from './peers.js';
 import { meshPicture } from './picture.js';
+import { outageTimeline } from './timeline.js';
 import { formatAgo, formatSeconds, formatTime } from '../lib/time.js';
 
 const COLUMNS = [
@@ -137,7 +138,7 @@ function peerRow(peer) {
     ),
     h('td', { class: 'number-cell' }, rttLabel(rtt)),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
-    h('td', formatTime(peer.since)),
+    h('td', formatTime(peer.unreachable_since ?? peer.since)),
     h(
       'td',
       isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds),
@@ -213,6 +214,7 @@ function issues(findings) {
  */
 export function openMesh(main) {
   const report = h('div');
+  const timeline = outageTimeline();
   const drill = drillControls();
   let isClosed = false;
 
@@ -221,12 +223,14 @@ export function openMesh(main) {
     { class: 'mesh' },
     h('h1', { class: 'sr' }, t('mesh.title')),
     report,
+    timeline.element,
     drill.element,
   );
   setChildren(main, page);
 
   async function load() {
     drill.render();
+    timeline.refresh();
 
     const requests = Promise.all([
       request('GET', '/mesh'),
@@ -253,6 +257,7 @@ export function openMesh(main) {
     update: changes => {
       if (changes.isStatus) load();
     },
+    tick: timeline.refresh,
     keys: {
       d: () =>
         /** @type {HTMLElement | null} */ (

@@ -15,6 +15,7 @@ import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { callListEntry } from './contacts.js';
 import { callLabel } from '../alert/calls.js';
 import { noteForm } from './note-form.js';
+import { shiftOutages } from './shift-outages.js';
 import { textOf } from '../lib/language.js';
 import { loadAlert } from '../lib/live-updates.js';
 import { throttled } from '../lib/throttle.js';
@@ -239,8 +240,10 @@ export function openHandover(main, { parameters }) {
   const period = h('p', { class: 'period' });
   const problem = h('p', { class: 'problem', role: 'alert' });
   const content = h('div', h('p', { class: 'hint' }, t('common.loading')));
+  const onCall = h('div');
   const notes = h('div');
   const form = noteForm(load);
+  const outages = shiftOutages(hours);
 
   const shift = h(
     'select',
@@ -276,6 +279,8 @@ export function openHandover(main, { parameters }) {
     ),
     problem,
     content,
+    outages.element,
+    onCall,
     h(
       'section',
       { class: 'notes' },
@@ -327,8 +332,8 @@ export function openHandover(main, { parameters }) {
             t('handover.feeds', { count: feeds.total }),
           ),
         ),
-        onCallSection(report.on_call),
       );
+      patch(onCall, onCallSection(report.on_call));
     } catch (error) {
       hasFailed = true;
       patch(problem, t('handover.failed', { reason: messageOf(error) }));
@@ -338,6 +343,7 @@ export function openHandover(main, { parameters }) {
   const refresh = throttled(load, { pauseMs: 2000, factor: 20 });
 
   refresh();
+  outages.refresh();
 
   return {
     title: t('handover.title'),
@@ -350,6 +356,8 @@ export function openHandover(main, { parameters }) {
       isReach,
       isStatus,
     }) => {
+      if (isStatus) outages.refresh();
+
       if (
         alerts.size ||
         attention ||
@@ -361,7 +369,10 @@ export function openHandover(main, { parameters }) {
         refresh();
       }
     },
-    tick: refresh,
+    tick: () => {
+      refresh();
+      outages.refresh();
+    },
     close: () => {
       isClosed = true;
     },
