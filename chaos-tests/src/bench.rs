@@ -17,6 +17,7 @@ mod mesh_scale;
 mod nats;
 mod nats_client;
 mod old_list;
+mod outages;
 mod report;
 mod restart;
 mod search;
@@ -63,6 +64,8 @@ pub enum Scenario {
     Search,
     /// TAXII pages of a list with 96,000 former values: CPU and memory.
     OldList,
+    /// A site's report over a year of daily outages among 13 members: CPU.
+    Outages,
     /// All of the above.
     All,
     /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
@@ -294,6 +297,11 @@ impl Bench<'_> {
                 old_list::FORMER_VALUES
             );
             figures.extend(self.with_lab(&MEMBERS[..1], old_list::measure)?);
+        }
+
+        if self.options.includes(Scenario::Outages) {
+            println!("outages: a report over a year of daily outages among 13 members");
+            figures.extend(outages::measure(self)?);
         }
 
         if self.options.includes(Scenario::Heal) {

@@ -14,6 +14,7 @@ mod federation;
 pub mod history;
 mod machine;
 mod officer;
+mod outages;
 mod recovery;
 mod run;
 mod sinks;

@@ -152,6 +152,8 @@ pub enum Figure {
     ListPageCpu,
     /// Peak resident memory of the node that serves these pages.
     ListMemory,
+    /// CPU time of the three nodes of a site for a report over a year of outages.
+    OutageReportCpu,
 }
 
 /// The variant of the `worked` benchmark to which a figure belongs.
@@ -271,6 +273,7 @@ impl Figure {
             Figure::ListFirstPageCpu => ("old-list", "CPU, first TAXII page", "ms"),
             Figure::ListPageCpu => ("old-list", "CPU, later TAXII page", "ms"),
             Figure::ListMemory => ("old-list", "peak memory", "MB"),
+            Figure::OutageReportCpu => ("outages", "CPU of three nodes, report over a year", "ms"),
         };
 
         FigureSpec {

@@ -3,6 +3,7 @@
 //! It does not access any node, so a history can be checked again later or on another host.
 
 mod absences;
+mod outages;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,10 @@ pub const CHECKED: &[(&str, &str)] = &[
     ("R3", "more than 256 open files"),
     ("O4", "a panic or an unexpected process exit"),
     ("O5", "a log line that accuses a peer"),
+    (
+        "O6",
+        "a reported outage that differs from the injected faults by more than a few seconds",
+    ),
 ];
 /// Scenario counters that the harness maintains. Nodes provide those in `METRICS`; all others exist only in the
 /// simulator.
@@ -217,6 +222,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     }
 
     checker.check_absences(&records, &scenario);
+    checker.check_outages(&records);
 
     let panics = checker.count("vatra_panics_total");
     checker.require("O4", end, panics == 0, || {
@@ -533,7 +539,11 @@ impl<'h> Checker<'h> {
             Event::Leak { file } => self.require("S9", at, false, || {
                 format!("found the plaintext of a sealed alert in {file}")
             }),
-            Event::Began { .. } | Event::Compared { .. } | Event::Ended { .. } => {}
+            Event::Began { .. }
+            | Event::Compared { .. }
+            | Event::Connectivity(_)
+            | Event::Outages { .. }
+            | Event::Ended { .. } => {}
         }
     }
 

@@ -32,9 +32,10 @@ use super::InnerArgs;
 use super::clients::SECRET;
 use super::consumers::Consumers;
 use super::federation::{Federation, public_ip};
-use super::history::{self, Alert, Event, NodeState, Reader};
+use super::history::{self, Alert, Connectivity, Event, NodeState, Reader};
 use super::machine::Machine;
 use super::machine::MachineIdentity;
+use super::outages;
 use super::recovery::{clear_desk, record_accusations, record_recovery};
 use super::run::Run;
 use super::sinks::{RECEIVERS_IP, SiteSinks};
@@ -81,6 +82,8 @@ struct Director {
     replayed: BTreeMap<usize, u64>,
     /// The latest deadline that a step has set, in microseconds.
     deadline: u64,
+    /// The state that the history has last.
+    connectivity: Connectivity,
 }
 
 /// Executes a run inside the namespaces that [`run`](super::run()) has created.
@@ -226,6 +229,7 @@ impl Director {
             writers,
             replayed: Default::default(),
             deadline: 0,
+            connectivity: Connectivity::default(),
         })
     }
 
@@ -385,6 +389,7 @@ impl Director {
         self.schedule_write(0, run.rng("people"));
         run.began.get_or_init(Instant::now);
         self.run_timeline()?;
+        let timeline_end = run.now();
         self.wait_for(&self.operators)?;
         let step_counters = self.counters();
         let ineffective_steps = run.unproven.lock().describe(&run.scenario);
@@ -418,6 +423,10 @@ impl Director {
         self.await_convergence(&members, false, settle.max(CONVERGE_TIMEOUT))?;
         if !run.scenario.workload.consumers {
             self.record_recovery(settle.max(CONVERGE_TIMEOUT))?;
+        }
+
+        for machine in run.members().filter(|_| outages::are_checked(&run)) {
+            outages::record_report(&run, machine, timeline_end, CONVERGE_TIMEOUT)?;
         }
 
         self.record_final_state(settle.max(CONVERGE_TIMEOUT))?;
@@ -466,9 +475,17 @@ impl Director {
     }
 
     /// Lets the active steps work until `at_us`, and looks for their effects meanwhile.
-    fn sleep_until(&self, at_us: u64) {
+    fn sleep_until(&mut self, at_us: u64) {
         let run = &self.run;
         while let remaining_us @ 1.. = at_us.saturating_sub(run.now()) {
+            if outages::are_checked(run) {
+                let current = outages::connectivity(run, &self.network_faults, &self.wan);
+                if current != self.connectivity {
+                    run.record(Event::Connectivity(current.clone()));
+                    self.connectivity = current;
+                }
+            }
+
             let step_us = remaining_us.min(OBSERVATION_INTERVAL_US);
             std::thread::sleep(Duration::from_micros(step_us));
 

@@ -9,6 +9,7 @@
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -113,6 +114,15 @@ pub enum Event {
     DeskCleared { node: usize },
     /// A node logged that a peer has misbehaved.
     Accused { node: usize, line: String },
+    /// The state of the nodes and the network from now on.
+    Connectivity(Connectivity),
+    /// What `node` has reported about the outages of its site, from the start of the run to `until`.
+    Outages {
+        node: usize,
+        site: Vec<usize>,
+        until: u64,
+        rows: Vec<OutageRow>,
+    },
     /// A file contains the plaintext of a sealed alert.
     Leak { file: String },
     /// The end of the run, with the counters after the last step (`bitten`) and at the end.
@@ -133,6 +143,8 @@ impl Event {
             Event::Revoked { node, witness, .. } => vec![*node, *witness],
             Event::Deadline { nodes, .. } | Event::Agreed { nodes, .. } => nodes.clone(),
             Event::Step(step) => step.nodes.iter().copied().collect(),
+            Event::Outages { node, site, .. } => site.iter().chain([node]).copied().collect(),
+            Event::Connectivity(state) => state.running.union(&state.stopped).copied().collect(),
             Event::Read { node, .. }
             | Event::Down { node }
             | Event::Destroyed { node }
@@ -154,6 +166,25 @@ impl Event {
             }
         }
     }
+}
+
+/// What the harness has done to the nodes and the network. A node with any other fault is neither running nor stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connectivity {
+    pub running: BTreeSet<usize>,
+    pub stopped: BTreeSet<usize>,
+    /// The directions that carry packets.
+    pub open: BTreeSet<(usize, usize)>,
+}
+
+/// What a site has reported about itself, one of its nodes, or another member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct OutageRow {
+    pub name: String,
+    /// The nodes that the row is about.
+    pub nodes: Vec<usize>,
+    pub down: Vec<Range<u64>>,
+    pub unknown: Vec<Range<u64>>,
 }
 
 /// The items that a consumer holds, and those that the node lists for it.

@@ -70,6 +70,18 @@ impl NetworkFaults {
         count
     }
 
+    /// Returns the directions that no step has cut.
+    pub fn open_directions(&self, network: &impl Network) -> BTreeSet<Direction> {
+        let is_open = |it: &Direction| self.cuts.get(it).is_none_or(BTreeSet::is_empty);
+        network.directions().into_iter().filter(is_open).collect()
+    }
+
+    /// Returns whether a step has changed the conditions of any direction.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     /// Cuts all directions to and from `node`.
     pub fn isolate(&mut self, network: &mut impl Network, fault_id: FaultId, node: usize) {
         let directions = network

@@ -527,4 +527,9 @@ pub const INVARIANTS: &[Invariant] = &[
         "no false accusations: no node rejects data from an honest peer",
         "",
     ),
+    invariant(
+        "O6",
+        "true record: a site reports the outages that it has had, and no others",
+        "",
+    ),
 ];

@@ -4,7 +4,7 @@ use vatra_sim::scenario::timings::StepInterval;
 use vatra_sim::scenario::verdict::Verdict;
 
 use super::*;
-use crate::netns::history::{Comparison, Page, Recovery};
+use crate::netns::history::{Comparison, Connectivity, OutageRow, Page, Recovery};
 
 fn alert(mark: u64, edits: &[u64], is_cancelled: bool) -> Alert {
     Alert {
@@ -503,5 +503,76 @@ fn window_excuses_neither_an_overrun_nor_an_undelivered_alert() {
         let violated = check(all.into_iter().map(|(at, it)| (at * SECOND, it)).collect());
         let is_reported = violated.iter().any(|invariant| invariant == "S15");
         assert_eq!(is_reported, is_violated, "{events:?}");
+    }
+}
+
+#[test]
+fn reported_outages_must_equal_the_injected_faults() {
+    let state = |stopped: &[usize], open: &[(usize, usize)]| {
+        Event::Connectivity(Connectivity {
+            running: (0..2).filter(|node| !stopped.contains(node)).collect(),
+            stopped: stopped.iter().copied().collect(),
+            open: open.iter().copied().collect(),
+        })
+    };
+    let periods = |seconds: &[(u64, u64)]| {
+        Vec::from_iter(seconds.iter().map(|(from, to)| from * SECOND..to * SECOND))
+    };
+
+    // The link is cut from 30 s to 60 s, and the reporting node is down from 100 s to 130 s.
+    let link = [(0, 1), (1, 0)];
+    let (cut, downtime) = ((33, 62), (99, 130));
+    for (own, down, unknown, is_true) in [
+        (vec![downtime], vec![cut], vec![downtime], true),
+        (vec![], vec![cut], vec![downtime], false),
+        (vec![downtime], vec![], vec![downtime], false),
+        (vec![downtime], vec![cut], vec![], false),
+        (vec![downtime], vec![(40, 62)], vec![downtime], false),
+        (vec![downtime], vec![(33, 75)], vec![downtime], false),
+        (vec![downtime], vec![(10, 12), cut], vec![downtime], false),
+    ] {
+        let row = |node, down: &[(u64, u64)], unknown: &[(u64, u64)]| OutageRow {
+            name: format!("n{node}"),
+            nodes: vec![node],
+            down: periods(down),
+            unknown: periods(unknown),
+        };
+        let began = Event::Began {
+            scenario: "schema = 1\nname = 'x'\nduration = '1s'\nmesh.nodes = 2".to_owned(),
+            nodes: vec!["n1".into(), "n2".into()],
+            reproduce: String::new(),
+        };
+        let report = Event::Outages {
+            node: 0,
+            site: vec![0],
+            until: 160 * SECOND,
+            rows: vec![row(0, &own, &[]), row(1, &down, &unknown)],
+        };
+        let ended = Event::Ended {
+            bitten: BTreeMap::new(),
+            counters: BTreeMap::new(),
+            ineffective_steps: Vec::new(),
+        };
+
+        let events = [
+            (0, began),
+            (0, state(&[], &link)),
+            (30, state(&[], &[])),
+            (60, state(&[], &link)),
+            (100, state(&[0], &link)),
+            (130, state(&[], &link)),
+            (170, report),
+            (171, ended),
+        ];
+        let violated = check(
+            events
+                .map(|(second, event)| (second * SECOND, event))
+                .into(),
+        );
+        assert_eq!(
+            violated.contains(&"O6".to_owned()),
+            !is_true,
+            "{own:?} {down:?} {unknown:?}"
+        );
     }
 }
