@@ -49,7 +49,7 @@ impl Sample {
         status: &Status,
         findings: &[Finding],
     ) -> Sample {
-        let covered_until = covered_until(context);
+        let covered_until = context.windows().covered_until();
         let failure = findings.iter().find(|it| prevents_storing(it));
         let failure = failure.map(|finding| Absence {
             reason: Some(finding.code.to_string()),
@@ -71,7 +71,7 @@ impl Sample {
                 Reachability::Unreachable => {
                     let plans = Plans {
                         is_cut: status.cuts.iter().any(|cut| cuts_off(cut, member)),
-                        is_excused: is_excused(member),
+                        is_excused: member.excused_until.is_some(),
                         is_covered: covered_until.is_some(),
                     };
                     Some(absence(plans, member.cause, member.reason.as_deref()))
@@ -118,14 +118,4 @@ fn cuts_off(cut: &CutStatus, member: &MemberStatus) -> bool {
     let is_listed = |node: &NodeStatus| cut.nodes.iter().any(|it| it.node == node.node);
     let has_all_nodes = !member.nodes.is_empty() && member.nodes.iter().all(is_listed);
     cut.members.contains(member.member) || has_all_nodes
-}
-
-/// Returns the end of the maintenance window that covers this node.
-fn covered_until(_context: &Context) -> Option<WallMs> {
-    None
-}
-
-/// Returns whether an unreachable member has announced its absence.
-fn is_excused(_member: &MemberStatus) -> bool {
-    false
 }
