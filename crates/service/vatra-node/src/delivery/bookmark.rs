@@ -61,6 +61,9 @@ pub(super) struct Handover {
     /// The events that a subscriber has acknowledged without receiving them.
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<HiddenEvents>,
+    /// Whether a subscriber has acknowledged anything, in this generation or an earlier one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_acknowledged: bool,
 }
 
 /// The events that filters in the URL have hidden from connections whose acknowledgements cover them.
@@ -199,6 +202,7 @@ impl Bookmark {
             expired_to: Some(expired_to),
             settled_expired_to: Some(expired_to),
             first_changes: std::mem::take(&mut self.handover.first_changes),
+            is_acknowledged: self.handover.is_acknowledged,
             ..Handover::default()
         };
     }

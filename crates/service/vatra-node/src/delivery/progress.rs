@@ -173,6 +173,7 @@ impl ProgressWriter<kind::Subscriber> {
     ) -> Result<(), ServiceError> {
         self.advance(Some(done), end, |known, _, bookmark| {
             bookmark.set_state(State::Subscriber);
+            bookmark.handover.is_acknowledged = true;
             bookmark.record_hidden(hidden_by, &Bookmark::of(known));
         })
     }

@@ -35,6 +35,8 @@ use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
 const LINK_SILENCE_MS: u64 = 10_000;
+/// Time for which a node on a new disk waits for its site before it starts a subscription by itself, in milliseconds.
+const NEW_DISK_WAIT_MS: u64 = 30_000;
 
 /// The site's named subscriptions. Changes require a quorum, but listing and consuming do not.
 ///
@@ -297,12 +299,7 @@ impl Subscriptions {
         name: String,
         conditions: &[String],
     ) -> Result<OpenedSubscription, ServiceError> {
-        // No node resumes from a cursor without a history.
-        let void = StreamPosition {
-            cursor: Cursor::bare(self.context.store_id, Position(0)).to_string(),
-            portable: None,
-            at: wall(),
-        };
+        let void = self.void_place();
         self.open_at(caller, name, Start::Beginning, Some(void), conditions)
             .await
     }
@@ -419,6 +416,7 @@ impl Subscriptions {
         let has_failed_over = !self.progress.is_local(place) || self.is_foreign(presented);
 
         let after_reset = reset_to.or_else(|| self.place_after_reset(place, presented));
+        let after_reset = after_reset.or_else(|| self.place_after_loss(&subscription, presented));
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
         let mut bookmark = Bookmark::of(&subscription);
         let replacement = match after_reset {
@@ -565,6 +563,54 @@ impl Subscriptions {
         })
     }
 
+    /// Returns a void place if the subscription may replace one that the site has lost, whose consumer may hold records
+    /// that no node has any more. Its first acknowledgement ends that doubt.
+    fn place_after_loss(
+        &self,
+        subscription: &Subscription,
+        presented: &Start,
+    ) -> Option<StreamPosition> {
+        // Until a node on a new disk has found its group, it does not know whether a sibling has kept the state.
+        self.context.site().group()?;
+        self.state_lost_at()?;
+
+        // Every generation starts without acknowledgements, so the bookmark remembers those of earlier ones.
+        if subscription.acknowledgements > 0 || Bookmark::of(subscription).handover.is_acknowledged
+        {
+            return None;
+        }
+
+        // A place without a history is void already.
+        let saved: SavedProgress = subscription.place.cursor.parse().ok()?;
+        saved.cursor.history?;
+
+        let may_hold_lost_records = match presented {
+            Start::After(ResumePoint::Cursor(cursor)) => {
+                cursor.store != saved.cursor.store && self.catalog.check_cursor(cursor).is_err()
+            }
+            // This may be a new consumer, which wants no history. A reset costs it nothing if it gets that anyway.
+            Start::Now => saved.done.count() == 0,
+            _ => true,
+        };
+
+        may_hold_lost_records.then(|| self.void_place())
+    }
+
+    /// Returns a place at which every connection starts with a reset: no node resumes from a cursor without a history.
+    fn void_place(&self) -> StreamPosition {
+        StreamPosition {
+            cursor: Cursor::bare(self.context.store_id, Position(0)).to_string(),
+            portable: None,
+            at: wall(),
+        }
+    }
+
+    /// Returns when the site has lost its state, as far as this node knows.
+    fn state_lost_at(&self) -> Option<WallMs> {
+        let complete_since = self.context.site().read(|state| state.complete_since);
+        complete_since.filter(|at| at.0 > 0)
+    }
+
     fn is_foreign(&self, start: &Start) -> bool {
         matches!(start, Start::After(ResumePoint::Cursor(cursor)) if cursor.store != self.context.store_id)
     }
@@ -581,9 +627,16 @@ impl Subscriptions {
             Err(error) => error,
         };
 
+        // Whether a consumer that asks for everything needs a reset depends on what the siblings have kept.
+        let site = self.context.site();
+        let lost_at = self.state_lost_at();
+        let awaits_site = *start == Start::Beginning
+            && site.group().is_none()
+            && lost_at.is_some_and(|at| wall() < at.plus(NEW_DISK_WAIT_MS));
+
         // A site has few subscriptions, so an administrator creates those of outside organisations.
         let may_create = !caller.is_constituent();
-        if may_create && matches!(start, Start::Now | Start::Beginning) {
+        if may_create && !awaits_site && matches!(start, Start::Now | Start::Beginning) {
             return self
                 .subscribe_client(caller, name, *start == Start::Beginning)
                 .await;
@@ -591,13 +644,13 @@ impl Subscriptions {
 
         // A client that presents a cursor has used this subscription before. Recreating it would silently lose its
         // filter and position.
-        let site = self.context.site();
         let is_synchronised = site.status().leader.is_some() && site.group().is_some();
 
-        // A sibling without a quorum may have created the subscription.
+        // A sibling without a quorum may have created the subscription, or the site may have lost it with its disks.
         let is_removed = site.read(|state| state.version(name).generation > 0);
-        let may_be_elsewhere = site.has_siblings() && self.is_foreign(start) && !is_removed;
-        if may_create && is_synchronised && may_be_elsewhere {
+        let may_be_elsewhere = site.has_siblings() && self.is_foreign(start);
+        let may_have_existed = !is_removed && (may_be_elsewhere || lost_at.is_some());
+        if may_create && is_synchronised && may_have_existed {
             return self.subscribe_client(caller, name, true).await;
         }
         if is_synchronised && !may_create {

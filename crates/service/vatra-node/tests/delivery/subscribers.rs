@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use vatra_config::layout::SITE_STATE_FILE;
 use vatra_node::NodeHandle;
+use vatra_node::delivery::SubscriptionAction;
 use vatra_node::read::{EventStream, StreamOptions};
 use vatra_protocol::RecordId;
 use vatra_runtime::clock::wall;
@@ -55,6 +56,10 @@ impl Connection {
         pending_max: usize,
     ) -> Option<Connection> {
         let start = cursor.map_or(Start::Now, |it| Start::After(ResumePoint::Cursor(it)));
+        Connection::open_at(node, start, pending_max).await
+    }
+
+    async fn open_at(node: &NodeHandle, start: Start, pending_max: usize) -> Option<Connection> {
         let opened = node
             .subscriptions()
             .open(&admin(), NAME.to_owned(), start, &[])
@@ -428,6 +433,117 @@ async fn visit_sibling_during_replay(presents_cursor: bool) {
     }
     consume(&federation.node(0), &mut replica, usize::MAX).await;
     assert_eq!(replica.records.len(), alerts.len());
+}
+
+/// Lets a consumer copy one replicated alert and one that only its site has, and then replaces all disks of the site.
+/// The nodes have just started when this returns.
+async fn lose_site(size: usize) -> (Federation, Replica) {
+    let mut federation = Federation::with_site_of(size).await;
+    subscribe(&federation, &[]).await;
+    federation.publish(1, json!({})).await;
+    advance(3).await;
+
+    federation.stop(size).await;
+    publish(&federation.node(0), 1, json!({})).await;
+    let mut replica = Replica::default();
+    consume(&federation.node(0), &mut replica, usize::MAX).await;
+    assert_eq!(replica.records.len(), 2);
+
+    for index in 0..size {
+        federation.lose_disk(index).await;
+    }
+    federation.heal().await;
+    (federation, replica)
+}
+
+async fn starts_with_reset(node: &NodeHandle, start: Start) -> bool {
+    let mut connection = Connection::open_at(node, start, 100).await.unwrap();
+    connection.next().await.unwrap().is_reset()
+}
+
+#[test]
+fn loss_of_all_disks_resets_a_consumer_with_a_cursor_at_any_node() {
+    // The issuer of the cursor, its sibling with and without a new subscription, and a node without siblings.
+    for (size, index, is_added_again) in [(2, 0, false), (2, 1, false), (2, 1, true), (1, 0, false)]
+    {
+        in_paused_time(async {
+            let (federation, mut replica) = lose_site(size).await;
+            advance(15).await;
+            if is_added_again {
+                subscribe(&federation, &[]).await;
+                advance(3).await;
+            }
+
+            let read = consume(&federation.node(index), &mut replica, usize::MAX).await;
+            assert!(read[0].is_reset(), "node {index} of {size}");
+            assert_eq!(replica.records.len(), 1);
+        });
+    }
+}
+
+#[test]
+fn loss_of_all_disks_resets_a_consumer_without_a_cursor_that_returns_at_once() {
+    in_paused_time(async {
+        let (federation, _) = lose_site(2).await;
+        let node = federation.node(1);
+
+        let mut connection = loop {
+            match Connection::open_at(&node, Start::Beginning, 100).await {
+                Some(connection) => break connection,
+                None => sleep(TICK).await,
+            }
+        };
+        assert!(connection.next().await.unwrap().is_reset());
+
+        // Nothing was acknowledged, so the consumer may have missed that reset.
+        assert!(starts_with_reset(&node, Start::Now).await);
+    });
+}
+
+#[test]
+fn site_that_has_lost_its_disks_sends_no_needless_reset() {
+    in_paused_time(async {
+        let (federation, mut replica) = lose_site(2).await;
+        advance(15).await;
+        let node = federation.node(0);
+        let control = async |action| {
+            let subscriptions = node.subscriptions();
+            let changed = subscriptions
+                .control(&admin(), NAME.to_owned(), action)
+                .await;
+            changed.unwrap();
+        };
+
+        // A new consumer that wants only new events.
+        assert!(!starts_with_reset(&node, Start::Now).await);
+
+        let read = consume(&node, &mut replica, usize::MAX).await;
+        assert!(read[0].is_reset());
+        assert!(read.last().unwrap().acknowledge(&node).await);
+        advance(3).await;
+
+        control(SubscriptionAction::Pause).await;
+        control(SubscriptionAction::Resume).await;
+        advance(3).await;
+        assert!(!starts_with_reset(&node, Start::Beginning).await);
+        assert!(!consume(&federation.node(1), &mut replica, 1).await[0].is_reset());
+
+        control(SubscriptionAction::Remove).await;
+        assert!(Connection::open(&node, replica.cursor, 1).await.is_none());
+    });
+}
+
+#[test]
+fn loss_of_one_disk_does_not_reset_the_consumers_of_a_sibling() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        subscribe(&federation, &[]).await;
+        federation.lose_disk(1).await;
+        federation.heal().await;
+        advance(15).await;
+
+        assert!(!starts_with_reset(&federation.node(1), Start::Beginning).await);
+    });
 }
 
 #[test]
