@@ -15,6 +15,7 @@ use vatra_site::{REPORT_BYTES_MAX, StreamPosition, Subscription};
 use vatra_stream::{Frontier, ResumePoint, Start};
 
 use super::passed::{Passed, PassedPoint};
+use super::visits::Visits;
 use crate::sink_trust::{Settings, decode_progress};
 
 const HANDOVER_MEMBER: &str = "handover";
@@ -61,6 +62,9 @@ pub(super) struct Handover {
     /// The events that a subscriber has acknowledged without receiving them.
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<HiddenEvents>,
+    /// The progress of a subscriber at the nodes that it has left. Version 0.4.0 drops this member whenever it saves progress.
+    #[serde(skip_serializing_if = "Visits::is_empty")]
+    pub(super) visits: Visits,
     /// Whether a subscriber has acknowledged anything, in this generation or an earlier one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_acknowledged: bool,
@@ -118,12 +122,17 @@ impl Bookmark {
             return self.state.clone();
         };
 
-        let stamped = Handover {
+        let mut stamped = Handover {
             generation,
             ..self.handover.clone()
         };
-        members.insert(HANDOVER_MEMBER.to_owned(), json!(stamped));
-        Value::Object(members).to_string()
+        loop {
+            members.insert(HANDOVER_MEMBER.to_owned(), json!(stamped));
+            let report = json!(members).to_string();
+            if report.len() <= REPORT_BYTES_MAX || !stamped.visits.forget_oldest() {
+                return report;
+            }
+        }
     }
 
     /// Returns whether this version can read the state. It must be valid for both kinds of sink, because one can be
@@ -169,6 +178,7 @@ impl Bookmark {
         messages: &MessageHistory,
     ) {
         let passed_before = self.handover.passed.take();
+        self.handover.visits.clear();
         self.handover.accepted.clear();
         self.handover.set_aside.clear();
         report.settled = None;
@@ -233,6 +243,7 @@ impl Bookmark {
             ..hidden.after
         };
         self.handover.expired_to = hidden.expired_to;
+        self.handover.visits.clear();
         true
     }
 

@@ -18,11 +18,12 @@ use vatra_site::{
 };
 use vatra_stream::{Parked, PositionSet, SavedProgress, Start};
 
-use super::bookmark::{Bookmark, SharedHistory, State};
+use super::bookmark::{Bookmark, Handover, SharedHistory, State};
 use super::checkpoints::{SiblingStores, settle};
 use super::connectors::{Connectors, successor};
 use super::passed::PassedPoint;
 use super::portable_cursors::PortableCursors;
+use super::visits::frontier;
 use crate::context::Context;
 use crate::read::Catalog;
 use crate::sink_trust::Kind;
@@ -116,6 +117,30 @@ impl ProgressStore {
                 .parse()
                 .map_or_else(Start::InvalidCursor, Start::Saved),
         }
+    }
+
+    /// Returns the local cursor of a subscriber that comes from a sibling with the `portable` one, if it has been here
+    /// before. Removes that visit from `handover`.
+    pub(super) async fn resume_visit(
+        &self,
+        portable: &str,
+        handover: &mut Handover,
+    ) -> Option<String> {
+        // A sibling may not know of the quarantine, and may send what this node has retracted.
+        if self.has_quarantine() {
+            handover.visits.clear();
+        }
+
+        let (earlier, floor) = handover.visits.take(self.context.store_id)?;
+        self.catalog.check_cursor(&earlier.cursor).ok()?;
+
+        let everything = PositionSet::up_to(self.context.last_position());
+        let elsewhere = frontier(portable, handover.expired_to)?;
+        let mut done = self.catalog.covered(everything, elsewhere).await.ok()?;
+        done.merge(&self.catalog.covered(earlier.done, floor).await.ok()?);
+
+        let bytes_max = CURSOR_BYTES_MAX.saturating_sub(portable.len());
+        Some(self.progress_of(done).encode(bytes_max))
     }
 
     fn has_quarantine(&self) -> bool {
@@ -374,6 +399,7 @@ impl<K> ProgressWriter<K> {
             // so no cursor may cover those entries any more, even in the middle of a backlog.
             if store.has_quarantine() {
                 cursors.cap(name, &end);
+                bookmark.handover.visits.clear();
                 let capped = place.portable.as_deref().and_then(|it| end.cap(it));
                 place.portable = capped.or(place.portable.take());
             }

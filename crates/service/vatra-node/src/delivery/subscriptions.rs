@@ -419,6 +419,10 @@ impl Subscriptions {
         let after_reset = after_reset.or_else(|| self.place_after_loss(&subscription, presented));
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
         let mut bookmark = Bookmark::of(&subscription);
+        if after_reset.is_some() {
+            bookmark.handover.visits.clear();
+        }
+
         let replacement = match after_reset {
             Some(place) => Some(place),
             None => {
@@ -488,9 +492,13 @@ impl Subscriptions {
         handover.expired_to = handover.expired_to.min(Some(point.expired_to));
 
         // The sibling's own cursor would skip those changes if the consumer returned before its next acknowledgement.
+        let portable = point.cap(portable)?;
+        handover.visits.record_move(place, &point);
+        let resumed = self.progress.resume_visit(&portable, handover).await;
+
         Some(StreamPosition {
-            cursor: String::new(),
-            portable: Some(point.cap(portable)?),
+            cursor: resumed.unwrap_or_default(),
+            portable: Some(portable),
             at: place.at,
         })
     }

@@ -15,7 +15,7 @@ use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{Summary, View};
 use vatra_store::{PAGE_ROWS_MAX, StreamRow};
-use vatra_stream::{Hub, HubConfig, HubStats, Origin};
+use vatra_stream::{EventProvider, Frontier, Hub, HubConfig, HubStats, Origin, PositionSet};
 
 use super::audience_totals::Contributions;
 use super::blocklist_index::BlocklistIndex;
@@ -33,6 +33,8 @@ pub(crate) struct Catalog {
     pub(super) context: Arc<Context>,
     pub(super) unscoped: Arc<UnscopedRecords>,
     pub(super) hub: Hub,
+    /// The hub's source of events.
+    events: Arc<NodeEvents>,
     pub(crate) blocklists: Arc<BlocklistIndex>,
     pub(crate) budgets: Arc<BudgetWatch>,
     pub(super) imports: ImportIndex,
@@ -50,7 +52,7 @@ impl Catalog {
         cap_sender::save(&context.config().dir, node_sender, &unscoped.served);
 
         let unscoped = Arc::new(unscoped);
-        let events = NodeEvents::new(&context, driver, &unscoped);
+        let events = Arc::new(NodeEvents::new(&context, driver, &unscoped));
         let origin = Origin {
             member: context.member,
             node: context.key,
@@ -59,7 +61,7 @@ impl Catalog {
             subscribers_max: context.config().limits.subscribers,
             ..context.config().hub
         };
-        let hub = Hub::start(Arc::new(events), origin, limits);
+        let hub = Hub::start(events.clone(), origin, limits);
         let blocklists = Arc::new(BlocklistIndex::new(context.clone(), unscoped.clone()));
 
         Catalog {
@@ -68,6 +70,7 @@ impl Catalog {
             context,
             unscoped,
             hub,
+            events,
             imports: ImportIndex::default(),
             contributions: Mutex::default(),
         }
@@ -253,6 +256,32 @@ impl Catalog {
                     }
                 }
             }
+        })
+        .await
+    }
+
+    /// Returns those of `positions` that a subscriber with `frontier` does not need. This reads the whole stream's rows.
+    pub(crate) async fn covered(
+        &self,
+        positions: PositionSet,
+        frontier: Frontier,
+    ) -> Result<PositionSet, ServiceError> {
+        let events = self.events.clone();
+        let end = self.context.last_position();
+
+        read_store(move || {
+            let mut needed = PositionSet::default();
+            for (first, last) in events.undelivered_ranges(&frontier, end)? {
+                needed.insert(first..=last);
+            }
+
+            let mut covered = PositionSet::default();
+            for position in (1..=end.0).map(Position) {
+                if positions.contains(position) && !needed.contains(position) {
+                    covered.insert(position..=position);
+                }
+            }
+            Ok(covered)
         })
         .await
     }

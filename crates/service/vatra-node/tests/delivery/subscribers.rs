@@ -284,6 +284,82 @@ fn job_that_takes_ten_events_for_each_run_gets_every_alert_once() {
     });
 }
 
+/// Takes and acknowledges up to ten events on a new connection without a cursor, as a scheduled job does.
+async fn run_job(node: &NodeHandle, replica: &mut Replica) {
+    let mut events = connect(node, 100).await.drain().await;
+    events.truncate(10);
+
+    for event in &events {
+        replica.apply(event);
+    }
+    if let Some(last) = events.last() {
+        assert!(last.acknowledge(node).await);
+    }
+    advance(3).await;
+}
+
+#[test]
+fn job_behind_a_round_robin_balancer_gets_every_alert() {
+    let sealed = json!({"tlp": "amber", "audience": ["LT", "UA"]});
+    for (nodes, fields) in [(2, json!({"severity": "minor"})), (3, sealed)] {
+        in_paused_time(async {
+            let federation = Federation::with_site_of(3).await;
+            subscribe(&federation, &[]).await;
+            federation.publish(30, fields).await;
+            advance(5).await;
+
+            let mut replica = Replica::default();
+            for run in 0..3 * nodes {
+                run_job(&federation.node(run % nodes), &mut replica).await;
+            }
+            assert_eq!(replica.records.len(), 30);
+
+            for index in 0..nodes {
+                let events = connect(&federation.node(index), 100).await.drain().await;
+                assert_eq!(records(&events), [], "node {index} repeats events");
+                advance(3).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn job_that_returns_from_a_lagging_node_gets_the_newer_state_again() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        subscribe(&federation, &[]).await;
+        let minor = json!({"severity": "minor"});
+        let alert = federation.publish(1, minor.clone()).await[0];
+        advance(3).await;
+
+        let mut lagging = federation.snapshot(1);
+        edit(&federation.author(), alert, json!({"title": "Newer"})).await;
+        federation.publish(30, minor).await;
+        advance(3).await;
+
+        let mut replica = Replica::default();
+        run_job(&federation.node(0), &mut replica).await;
+        assert_eq!(replica.records[&alert]["title"], "Newer");
+
+        // Node 1 knows of that progress, but lacks the entries that it covers.
+        lagging.files.remove(SITE_STATE_FILE);
+        federation.revert(1, &lagging).await;
+        federation.isolate(1);
+        federation.start(1).await;
+        advance(3).await;
+        run_job(&federation.node(1), &mut replica).await;
+        assert_eq!(replica.records[&alert]["title"], "Outage");
+
+        federation.heal().await;
+        advance(20).await;
+        for _ in 0..4 {
+            run_job(&federation.node(0), &mut replica).await;
+        }
+        assert_eq!(replica.records[&alert]["title"], "Newer");
+        assert_eq!(replica.records.len(), 31);
+    });
+}
+
 #[test]
 fn every_queue_has_its_turn_although_each_connection_reads_one_event() {
     in_paused_time(async {
