@@ -7,6 +7,8 @@ const WEBHOOK: &str = "/api/v1/imports/alertmanager";
 const MANUAL: &str = include_str!("../../../../docs/operations/paging.md");
 /// The options with which the manual lets a pager receive the text of an alarm.
 const RECIPE: &str = "--tlp amber --whole";
+/// The same in the manual's site file.
+const RECIPE_KEYS: [&str; 2] = ["tlp = \"amber\"", "whole = true"];
 
 #[test]
 fn page_names_the_host_only_with_whole_and_resolution_needs_no_acknowledgement() -> Result<()> {
@@ -41,8 +43,8 @@ fn page_names_the_host_only_with_whole_and_resolution_needs_no_acknowledgement()
 
     let recipe = MANUAL
         .split("```")
-        .find(|block| block.contains("vatra sink add"));
-    assert!(recipe.is_some_and(|block| block.contains(RECIPE)));
+        .find(|block| block.contains("preset = \"ntfy\""));
+    assert!(recipe.is_some_and(|block| RECIPE_KEYS.iter().all(|key| block.contains(key))));
 
     lab.json(UA, "sink remove pager")?;
     let mut gateway = Gateway::add(&lab, UA, RECIPE)?;
