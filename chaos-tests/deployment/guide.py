@@ -445,6 +445,7 @@ def daily_operation():
     play("quota.md")
     play("maintenance.md")
     sh(f"vatra node maintenance --end {KYIV}")
+    play("outages.md")
     play("verify.md", {"vatra verify": reach_both_members, "--drill": prepare_drill})
     play(
         "exercises.md",
