@@ -426,7 +426,7 @@ pub struct RotaBody {
     /// or `ambiguous`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub titles: BTreeMap<String, TitleMeaning>,
-    /// Whether to store the file even if it takes a current or future shift of the previous import from somebody.
+    /// Whether to replace the previous import even if the file seems to be another schedule.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
     /// Whether to return the result without storing it. What would refuse the import is then a warning.
@@ -457,7 +457,7 @@ pub struct Rota {
     pub gaps: Vec<Period>,
     /// Each distinct pattern of title with its interpretation, in the order of the file.
     pub patterns: Vec<TitlePattern>,
-    /// Whether the file takes a shift from somebody, as another schedule would, so that storing it needs `replace`.
+    /// Whether the file seems to be another schedule than the previous import, so that storing it needs `replace`.
     #[serde(default)]
     pub other_schedule: bool,
     /// What a person must check: titles that are not understood, events that were left out, overlapping primaries, times

@@ -35,13 +35,14 @@ use super::roster::{MemberRoster, gaps};
 use super::upload::Upload;
 use crate::read::Disclosed;
 
-const REPLACE_REMEDY: &str = "if it is a new version of the same schedule, use --replace; to keep both schedules, import it into another contact";
+const OTHER_SCHEDULE: &str = "the file seems to be another schedule: it would remove all primary or all backup shifts of the previous import, or leave half of their time uncovered";
+const OTHER_SCHEDULE_REMEDY: &str =
+    "to keep both schedules, import it into another contact; otherwise use --replace";
 
 impl Desk {
     /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar or table, and removes its
     /// absences from all other shifts. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift
-    /// ahead, has a stricter label than the contact or a title that is not understood, or takes a shift from somebody
-    /// without `replace`.
+    /// ahead, has a stricter label than the contact or a title that is not understood, or is another schedule.
     pub async fn import_rota(
         &self,
         caller: &Caller,
@@ -111,8 +112,6 @@ struct Planned {
     changes: Vec<(ContactView, Vec<Shift>)>,
     /// The absences to remember, unless they are unchanged.
     note: Option<AbsenceNote>,
-    /// Which shifts of the previous import are taken from their people.
-    removal: Option<String>,
     /// The contacts that the result can name.
     sources: BTreeSet<(RecordId, Tlp)>,
 }
@@ -121,14 +120,15 @@ impl Planned {
     /// Fails if storing the rota would rest on a guess about what the file means.
     fn check_storable(&self, may_replace: bool) -> Result<(), FieldError> {
         check_understood(&self.rota.patterns)?;
-        match &self.removal {
-            Some(removal) if !may_replace => Err(FieldError::new(
+        if self.rota.other_schedule && !may_replace {
+            return Err(FieldError::new(
                 "replace",
-                format!("is not set, but {removal}"),
-                REPLACE_REMEDY,
-            )),
-            _ => Ok(()),
+                format!("is not set, but {OTHER_SCHEDULE}"),
+                OTHER_SCHEDULE_REMEDY,
+            ));
         }
+
+        Ok(())
     }
 }
 
@@ -233,15 +233,13 @@ fn plan(
     warnings.extend(review.unstaffed(&updated[0].shifts));
     warnings.extend(review.overlapping_primaries());
     warnings.extend(review.times_without_primary());
+    warnings.extend(review.removed(&before, &absences, first_omitted));
 
     // The shifts are incomplete while a title lacks its meaning.
-    let removal = review
-        .removed(&before, &absences, first_omitted)
-        .filter(|_| check_understood(&patterns).is_ok());
-    if let Some(removal) = &removal {
-        warnings.push(format!(
-            "{removal}; another schedule belongs in another contact"
-        ));
+    let other_schedule = check_understood(&patterns).is_ok()
+        && review.is_other_schedule(&before, &absences, first_omitted);
+    if other_schedule {
+        warnings.push(format!("{OTHER_SCHEDULE}; {OTHER_SCHEDULE_REMEDY}"));
     }
 
     let mut stated = stated.to_vec();
@@ -268,7 +266,7 @@ fn plan(
         shifts: named.collect(),
         gaps: gaps(own.map(|it| it.shift), now),
         patterns,
-        other_schedule: removal.is_some(),
+        other_schedule,
         warnings,
         ignored_columns,
     };
@@ -276,7 +274,6 @@ fn plan(
         rota,
         changes,
         note,
-        removal,
         sources,
     })
 }

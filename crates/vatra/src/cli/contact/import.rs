@@ -57,7 +57,7 @@ pub(crate) struct RotaArgs {
     /// understood.
     #[arg(long = "title", value_name = "TITLE=MEANING", value_parser = parse_title)]
     titles: Vec<(String, TitleMeaning)>,
-    /// Store the file even if it takes a current or future shift of the previous import from somebody.
+    /// Replace the previous import even if the file seems to be another schedule.
     #[arg(long)]
     replace: bool,
     /// List the shifts, the gaps and how each title was read, without storing anything.
@@ -270,10 +270,6 @@ pub(super) fn import_rota(
         print::hint(
             "--title \"TITLE=MEANING\" says what a title means: primary, backup, absence or ignore",
         );
-    }
-
-    if rota.other_schedule && args.dry_run && !args.replace {
-        print::hint("storing this file needs --replace");
     }
 
     let outcome = if args.dry_run {

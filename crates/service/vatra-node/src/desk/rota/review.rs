@@ -3,7 +3,7 @@
 //! Pages go to the people on the shifts of all our contacts, so these checks also see the shifts that were entered by
 //! hand, and the schedules of other contacts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{RecordId, WallMs};
@@ -105,8 +105,78 @@ impl<'a> Review<'a> {
         })
     }
 
+    /// Returns whether the previous import, whose shifts are among `before`, has a duty that the file does not continue.
+    ///
+    /// `first_omitted` is the start of the first shift of the file for which the contact has no room.
+    pub(super) fn is_other_schedule(
+        &self,
+        before: &[Staffed<'_>],
+        absences: &Absences,
+        first_omitted: Option<WallMs>,
+    ) -> bool {
+        let mut by_duty = BTreeMap::<_, Vec<_>>::new();
+        for old in before {
+            if old.desk.id == self.desk && old.is_imported() {
+                by_duty.entry(old.duty()).or_default().push(old);
+            }
+        }
+
+        by_duty.values().any(|remaining| {
+            !self.continues(remaining, absences)
+                || self.uncovers_half(remaining, absences, first_omitted)
+        })
+    }
+
+    /// Returns whether the file is a later version of the `remaining` shifts of one duty.
+    ///
+    /// Such a version repeats some of them, cancels them by an absence, or hands the only one to somebody else. The
+    /// schedule of other people, of another duty or of another month does none of that.
+    fn continues(&self, remaining: &[&Staffed<'_>], absences: &Absences) -> bool {
+        let may_be_handover = remaining.len() == 1;
+
+        remaining.iter().any(|old| {
+            let Shift { from, to, .. } = *old.shift;
+            let mut simultaneous = self.imported.iter().filter(|new| {
+                new.duty() == old.duty() && new.shift.from < to && from < new.shift.to
+            });
+
+            simultaneous.any(|new| may_be_handover || new.person.id == old.person.id)
+                || !absences.during(old.person.id, from, to).is_empty()
+        })
+    }
+
+    /// Returns whether half of the time of the `remaining` shifts of one duty would have nobody, without an absence that
+    /// explains it. The next month's schedule does that, although it may repeat the last night of this month.
+    ///
+    /// A smaller loss is an edit. Refusing it would keep the deleted shift of somebody who is away.
+    fn uncovers_half(
+        &self,
+        remaining: &[&Staffed<'_>],
+        absences: &Absences,
+        first_omitted: Option<WallMs>,
+    ) -> bool {
+        let mut total_ms = 0;
+        let mut lost_ms = 0;
+        for old in remaining {
+            let start = old.shift.from.max(self.now);
+            let end = old.shift.to.min(first_omitted.unwrap_or(old.shift.to));
+            total_ms += end.0.saturating_sub(start.0);
+
+            let all = self.imported.iter().chain(&self.others);
+            let same_duty = all.filter(|new| new.duty() == old.duty());
+            for gap in gaps(same_duty.map(|new| new.shift), start) {
+                let to = gap.to.unwrap_or(end).min(end);
+                if gap.from < to && absences.during(old.person.id, gap.from, to).is_empty() {
+                    lost_ms += to.0 - gap.from.0;
+                }
+            }
+        }
+
+        lost_ms > 0 && lost_ms >= total_ms / 2
+    }
+
     /// Describes the duties that the previous import, whose shifts are among `before`, gave to somebody, and that this one
-    /// takes away although no absence says so. Nothing in a file tells such an edit from another schedule.
+    /// takes away although no absence says so.
     ///
     /// `first_omitted` is the start of the first shift of the file for which the contact has no room.
     pub(super) fn removed(

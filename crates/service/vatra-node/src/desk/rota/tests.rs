@@ -582,30 +582,40 @@ fn second_schedule_does_not_remove_the_first_silently() {
 
     assert_warnings(
         &team.import(DESK, second),
-        &["no primary", "removes or shortens 2 of its shifts (Olena)"],
+        &[
+            "no primary",
+            "removes or shortens 2 of its shifts (Olena)",
+            "another schedule",
+        ],
     );
 }
 
 #[test]
-fn shift_is_taken_from_its_person_only_on_request_or_by_an_absence() {
-    let first = [("Olena", 0, 20), ("Olena", 20, 40), ("Taras", 40, 60)];
-    let cases: [(&[_], bool); 8] = [
-        (&[("Olena", 10, 40), ("Taras", 40, 80)], false),
+fn other_schedule_replaces_the_previous_import_only_on_request() {
+    let first = [
+        ("Olena", 0, 20),
+        ("Taras", 20, 40),
+        ("Backup: Taras", 0, 20),
+    ];
+    let cases: [(&[_], bool); 10] = [
+        // These share a shift of each duty with the first. Only the last keeps most of the time covered.
+        (&[("Olena", 0, 20), ("Backup: Taras", 0, 20)], true),
+        (&[("Taras", 39, 80), ("Backup: Taras", 0, 80)], true),
+        (&[("Taras", 20, 40), ("Backup: Taras", 0, 20)], false),
+        (&[("Backup: Taras", 0, 20)], true),
+        (&[("Olena", 0, 20), ("Taras", 20, 40)], true),
         (
             &[
-                ("Olena", 0, 40),
-                ("Taras", 40, 60),
+                ("Taras", 0, 20),
+                ("Olena", 20, 40),
                 ("Backup: Taras", 0, 20),
             ],
-            false,
+            true,
         ),
-        (&[("Olena", 0, 60), ("Taras sick", 30, 60)], false),
-        (&[("Olena", 0, 60), ("Taras sick", 30, 50)], true),
-        // A swap looks the same as another team's schedule that has one of these people.
-        (&[("Olena", 0, 60)], true),
-        (&[("Olena", 0, 40), ("Taras", 40, 59)], true),
-        (&[("Olena", 0, 40), ("Backup: Taras", 40, 60)], true),
-        (&[("Taras", 59, 100)], true),
+        (&[("Olena", 40, 60), ("Backup: Taras", 40, 60)], true),
+        (&[("Olena", 0, 60), ("Backup: Taras", 0, 60)], false),
+        (&[("Taras", 0, 40), ("Backup: Olena", 0, 20)], false),
+        (&[("Olena", 0, 40), ("Taras sick", 0, 40)], false),
     ];
 
     for (second, is_other) in cases {
