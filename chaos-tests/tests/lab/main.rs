@@ -83,6 +83,7 @@ mod routine;
 mod sealing;
 mod search;
 mod secrecy;
+mod service_tests;
 mod sharing;
 mod sink_trust;
 mod site;

@@ -9,6 +9,7 @@ mod directory;
 mod partition;
 mod story;
 mod supervisor;
+mod test;
 mod verify;
 
 use std::path::PathBuf;
@@ -47,6 +48,14 @@ pub(crate) enum LabCommand {
     ///
     /// Exits with 0 if all checks pass, with 1 if one fails, and with 4 if no node is running.
     Verify(VerifyArgs),
+    /// Test a service that follows the alerts, in a temporary lab.
+    ///
+    /// Crashes the service, partitions its site, retracts and repeats its events and resets it. After each step, its copy
+    /// must equal the node's list. The service and its dump command receive VATRA_API, VATRA_TOKEN, VATRA_SUBSCRIPTION,
+    /// VATRA_FILTER and VATRA_STATE_DIR.
+    ///
+    /// Exits with 0 if all steps pass, with 1 if one fails, and with 3 if the run is void because the lab has failed.
+    Test(test::TestArgs),
     /// Create a lab without starting it. The generated keys are for testing only.
     New(CreateArgs),
 }
@@ -144,6 +153,7 @@ pub(crate) fn run(command: LabCommand, target: &Target, out: &mut Printer) -> an
         }
         LabCommand::Heal(args) => partition::run_heal(&Lab::open(&args.dir)?, out),
         LabCommand::Verify(args) => verify::run(&Lab::open(&args.lab.dir)?, &args, out),
+        LabCommand::Test(args) => test::run(&args, target, out),
         LabCommand::New(args) => new(&args, out),
     }
 }

@@ -208,7 +208,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
 
 /// Adds `new` to the tokens file in `dir`. Fails if the file is supplied, if the hash is revoked, or if the name or hash
 /// is in use.
-fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
+pub(super) fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let revoked = revocations::saved(dir)?;
     anyhow::ensure!(

@@ -36,6 +36,11 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between SIGTERM and SIGKILL when the lab stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The user has pressed Ctrl-C, or the process has received SIGTERM or SIGHUP.
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
+pub(super) struct Interrupted;
+
 /// Owner of a lab's node processes. Dropping it stops them.
 ///
 /// It must stay on the main thread: the kernel stops a node when the thread that started it exits.
@@ -77,16 +82,47 @@ impl<'a> Supervisor<'a> {
         };
 
         print::note(&format!("starting the nodes in {}", lab.dir.display()));
-        for node in &lab.nodes {
-            let process = supervisor.spawn(node)?;
-            supervisor.processes.push(process);
-        }
-        for process in &mut supervisor.processes {
-            process.wait_until_serving(&supervisor.interrupted)?;
-        }
-
+        supervisor.start_nodes(&lab.nodes)?;
         supervisor.wait_until_linked()?;
         Ok(supervisor)
+    }
+
+    /// Starts `nodes`, which must not be running, and waits until they serve their APIs.
+    pub(super) fn start_nodes(
+        &mut self,
+        nodes: impl IntoIterator<Item = &'a Node>,
+    ) -> anyhow::Result<()> {
+        let first = self.processes.len();
+        for node in nodes {
+            let process = self.spawn(node)?;
+            self.processes.push(process);
+        }
+
+        for process in &mut self.processes[first..] {
+            process.wait_until_serving(&self.interrupted)?;
+        }
+        Ok(())
+    }
+
+    /// Kills `node` and waits for its exit. It stays down until [`Supervisor::start_nodes`].
+    pub(super) fn kill(&mut self, node: &Node) -> io::Result<()> {
+        for mut process in self.processes.extract_if(.., |it| it.node.key == node.key) {
+            process.signal(Signal::KILL);
+            process.child.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the user has pressed Ctrl-C, or if a node has exited by itself.
+    pub(super) fn ensure_running(&mut self) -> anyhow::Result<()> {
+        self.ensure_not_interrupted()?;
+        for process in &mut self.processes {
+            if let Some(status) = process.child.try_wait()? {
+                let log = process.log_path.display();
+                bail!("{} has exited ({status}); see {log}", process.node.name());
+            }
+        }
+        Ok(())
     }
 
     /// Prints the console links and supervises the nodes until SIGINT, SIGTERM or SIGHUP. Fails if no node is left.
@@ -165,11 +201,11 @@ impl<'a> Supervisor<'a> {
 
     /// Fails if the user has pressed Ctrl-C.
     pub(super) fn ensure_not_interrupted(&self) -> anyhow::Result<()> {
-        ensure!(!self.is_interrupted(), "interrupted");
+        ensure!(!self.is_interrupted(), Interrupted);
         Ok(())
     }
 
-    fn is_interrupted(&self) -> bool {
+    pub(super) fn is_interrupted(&self) -> bool {
         self.interrupted.load(Ordering::Relaxed)
     }
 
@@ -346,7 +382,7 @@ impl Process<'_> {
         let name = self.node.name();
         let log = self.log_path.display();
         while let Err(error) = self.node.status() {
-            ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
+            ensure!(!interrupted.load(Ordering::Relaxed), Interrupted);
             if let Some(status) = self.child.try_wait()? {
                 bail!("{name} failed to start ({status}); see {log}");
             }
