@@ -13,7 +13,7 @@ use vatra_api_types::{MaintenanceRequest, MaintenanceScope, MaintenanceWindow};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::WINDOW_SECONDS_MAX;
 use vatra_protocol::wire::Window;
-use vatra_protocol::{MemberCode, NodeKey, WallMs};
+use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 use vatra_replica::{Now, Trust, WindowReport};
 use vatra_runtime::clock::Clock;
 
@@ -21,6 +21,8 @@ pub(crate) use self::coverage::Coverage;
 
 /// Smallest jump of the wall clock that moves the windows, in milliseconds. Below it, their times stay exactly the same.
 const CLOCK_JUMP_MS_MIN: u64 = 1_000;
+/// Time within which the links that one piece of work interrupts all drop, or all return, in milliseconds.
+const LINK_SPREAD_MS: u64 = 10_000;
 
 /// The last window of each node, also after its end, from which an overrun is counted.
 pub(crate) type LastWindows = BTreeMap<NodeKey, KnownWindow>;
@@ -46,7 +48,7 @@ pub(crate) struct KnownWindow {
     heard_at: WallMs,
     until: WallMs,
     is_withdrawn: bool,
-    /// The nodes that have been unreachable since before the window.
+    /// The nodes that have been unreachable since before the window, or that it does not explain for another reason.
     absent: BTreeSet<NodeKey>,
     reason: Option<String>,
     by: Option<String>,
@@ -64,6 +66,8 @@ pub(crate) struct NodeView<'a> {
 struct State {
     own: NodeCertificate,
     windows: LastWindows,
+    /// The time since which each node has been unreachable although this node reaches another member.
+    missed_since: BTreeMap<NodeKey, MonoMs>,
     /// The clock reading to which the times in `windows` refer.
     anchor: Now,
     now: Now,
@@ -101,9 +105,12 @@ impl Windows {
         self.lock().end()
     }
 
-    /// Records what the admitted `nodes` announce, and forgets the windows of all others.
-    pub(crate) fn follow(&self, nodes: &[NodeView<'_>]) {
-        self.lock().follow(nodes);
+    /// Records what the admitted `nodes` announce, and forgets the windows of all others. `is_drill` says whether this node
+    /// has cut any links.
+    pub(crate) fn follow(&self, nodes: &[NodeView<'_>], is_drill: bool) {
+        let mut state = self.lock();
+        state.follow(nodes);
+        state.exclude_unrelated_absences(nodes, is_drill);
     }
 
     /// Returns the window that this node's beacons must carry.
@@ -196,6 +203,7 @@ impl State {
         State {
             own,
             windows: LastWindows::new(),
+            missed_since: BTreeMap::new(),
             anchor: now,
             now,
         }
@@ -275,6 +283,34 @@ impl State {
             if window.end() > self.now.wall {
                 for node in nodes.iter().filter(|node| node.is_reachable) {
                     window.absent.remove(&node.certificate.key);
+                }
+            }
+        }
+    }
+
+    /// Keeps the windows that cover this node from explaining an absence that lasts while it reaches another member.
+    fn exclude_unrelated_absences(&mut self, nodes: &[NodeView<'_>], is_drill: bool) {
+        let earlier = std::mem::take(&mut self.missed_since);
+
+        // A drill also cuts this node off from whatever it has reached through the members that it names.
+        let mut reached = nodes.iter().filter(|node| node.is_reachable);
+        if is_drill || reached.all(|node| node.certificate.member == self.own.member) {
+            return;
+        }
+
+        let now = self.now;
+        for node in nodes.iter().filter(|node| !node.is_reachable) {
+            let other = node.certificate;
+            let since = earlier.get(&other.key).copied().unwrap_or(now.mono);
+            self.missed_since.insert(other.key, since);
+            if now.mono.since(since) < LINK_SPREAD_MS {
+                continue;
+            }
+
+            for (announcer, window) in &mut self.windows {
+                let is_ours = window.end() > now.wall && window.covers(announcer, &self.own);
+                if is_ours && !window.covers(announcer, other) {
+                    window.absent.insert(other.key);
                 }
             }
         }

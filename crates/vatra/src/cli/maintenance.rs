@@ -107,12 +107,12 @@ pub(crate) fn run(
     let started = target.connect()?.call(StartMaintenance { body })?;
     print_announcement(&started, out)?;
 
-    if args.site {
+    if args.site || !started.kept.is_empty() {
         print::warning("nobody is paged at this site while all of its nodes are down");
     }
     if !started.kept.is_empty() {
         print::warning(&print::sanitize(&format!(
-            "no other node has taken over {}; nothing is sent or polled there while this node is down",
+            "no node outside maintenance has taken over {}; nothing is sent or polled there while the nodes in maintenance are down",
             started.kept.join(", ")
         )));
     }

@@ -64,8 +64,9 @@ pub(crate) enum NodeCommand {
     Reload,
     /// Announce that this node or its site will be away, so that its absence pages nobody.
     ///
-    /// The node hands its sinks, pagers and sources to a sibling. Real alerts, urgent alerts that cannot be delivered and an
-    /// absence that outlasts the window still page.
+    /// The node hands its sinks, pagers and sources to a sibling. Real alerts and urgent alerts that cannot be delivered
+    /// still page. An absence that outlasts the window raises the usual warnings, and pages only where it leaves a node
+    /// without any other member.
     Maintenance(MaintenanceArgs),
     /// Serve feeds although a restored or new node has not caught up with a peer.
     EndRecovery,

@@ -8,8 +8,10 @@ use vatra_api_types::{
     MaintenanceRequest, MaintenanceScope, MaintenanceStarted, MaintenanceWindow, ServiceError,
     ServiceErrorKind,
 };
+use vatra_protocol::NodeKey;
 use vatra_replica::{Cost, Input, Replica, ReplicaStatus};
 use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_runtime::threads::driver::DriverInput;
 use vatra_runtime::threads::mailbox::{Urgency, Weight};
 use vatra_site::Deliverer;
@@ -47,7 +49,7 @@ impl Admin {
         let delivered = if is_for_site {
             Vec::new()
         } else {
-            self.delivered_connectors()
+            self.connectors_to_hand_over()
         };
 
         let window = self.mesh.open_window(&replica, request, caller.name());
@@ -92,7 +94,8 @@ impl Admin {
 
     /// Records the windows of other nodes, keeps our beacon up to date, and returns the open windows.
     pub(super) fn review_windows(&self, replica: &ReplicaStatus) -> Vec<MaintenanceWindow> {
-        self.mesh.follow_windows(replica);
+        let is_drill = self.drills.active().is_some();
+        self.mesh.follow_windows(replica, is_drill);
 
         // This covers a start, the expiry of the window, and an announcement that found the mailbox full.
         if replica.window != self.context.windows().announced() {
@@ -118,8 +121,9 @@ impl Admin {
         let _ = mailbox.try_post(Urgency::Control, Weight::SMALL, input);
     }
 
-    /// Returns the keys of the sinks, pagers and sources that this node runs for the site. Each node runs its own audit sinks.
-    fn delivered_connectors(&self) -> Vec<String> {
+    /// Returns the keys of the sinks, pagers and sources that this node, or a sibling in maintenance, runs for the site.
+    /// Each node runs its own audit sinks.
+    fn connectors_to_hand_over(&self) -> Vec<String> {
         let site = self.context.site();
         let mut keys = site.read(|state| {
             let connectors = state.subscriptions.iter().filter(|(key, entry)| {
@@ -128,14 +132,30 @@ impl Admin {
             Vec::from_iter(connectors.map(|(key, _)| key.clone()))
         });
 
-        keys.retain(|key| site.deliverer(key) == Deliverer::Me);
+        keys.retain(|key| match site.deliverer(key) {
+            Deliverer::Sibling(node) => self.is_covered(&node),
+            deliverer => deliverer == Deliverer::Me,
+        });
         keys
+    }
+
+    fn is_covered(&self, node: &NodeKey) -> bool {
+        let covered_nodes = self.mesh.coverage().covered_nodes;
+        covered_nodes.get(node).is_some_and(|end| *end > wall())
+    }
+
+    /// Returns the sibling that runs the connector with this `key`, unless it is in maintenance and may stop too.
+    fn successor(&self, key: &str) -> Option<NodeKey> {
+        match self.context.site().deliverer(key) {
+            Deliverer::Sibling(node) if !self.is_covered(&node) => Some(node),
+            _ => None,
+        }
     }
 
     /// Waits until siblings have taken over the connectors with these `keys`, and adds the outcome to `started`.
     async fn await_handover(&self, keys: &[String], started: &mut MaintenanceStarted) {
         let site = self.context.site();
-        let is_pending = |key: &String| !matches!(site.deliverer(key), Deliverer::Sibling(_));
+        let is_pending = |key: &String| self.successor(key).is_none();
 
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
         while site.has_siblings() && keys.iter().any(is_pending) && Instant::now() < deadline {
@@ -145,12 +165,7 @@ impl Admin {
         let trust = self.context.trust();
         for key in keys {
             let name = source_name(key).unwrap_or(key).to_owned();
-            let successor = match site.deliverer(key) {
-                Deliverer::Sibling(node) => trust.node(&node),
-                _ => None,
-            };
-
-            match successor {
+            match self.successor(key).and_then(|node| trust.node(&node)) {
                 Some(certificate) => {
                     let names = started.handed_over.entry(certificate.node.clone());
                     names.or_default().push(name);

@@ -11,11 +11,11 @@ use super::MeshView;
 use crate::windows::{Coverage, NodeView};
 
 impl MeshView {
-    /// Records the windows in the beacons of other nodes.
-    pub(crate) fn follow_windows(&self, replica: &ReplicaStatus) {
+    /// Records the windows in the beacons of other nodes. `is_drill` says whether this node has cut any links.
+    pub(crate) fn follow_windows(&self, replica: &ReplicaStatus, is_drill: bool) {
         let trust = self.context.trust();
         let nodes = self.node_views(replica, &trust);
-        self.context.windows().follow(&nodes);
+        self.context.windows().follow(&nodes, is_drill);
     }
 
     /// Opens the window that the token named `by` has requested.

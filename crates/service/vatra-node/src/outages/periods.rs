@@ -28,6 +28,18 @@ pub(super) struct Absence {
     /// For a node, the number of other nodes that its site had. The site was down only if that many were down too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) siblings: Option<usize>,
+    /// For a node, the window of a sibling that makes its downtime planned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) excuse: Option<Excuse>,
+}
+
+/// A sibling's window for the site, which that sibling may have ended while the covered node was down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Excuse {
+    /// The name of the sibling.
+    pub(super) announcer: String,
+    /// The cause of the downtime after the window.
+    pub(super) cause: OutageCause,
 }
 
 impl Absence {
@@ -38,6 +50,7 @@ impl Absence {
             is_own_window: false,
             reason: None,
             siblings: None,
+            excuse: None,
         }
     }
 

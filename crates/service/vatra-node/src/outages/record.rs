@@ -30,6 +30,8 @@ pub(super) enum Line {
     Change(Change),
     Run(RunMark),
     Alert(Delivery),
+    /// The time at which a window that this node had announced for its site ended.
+    WindowEnd(WallMs),
 }
 
 /// The start of a state, which lasts until the next change of the same subject.
@@ -52,13 +54,19 @@ pub(super) enum State {
 }
 
 /// What the next start needs to know about this run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RunMark {
     /// A time at which the node was running.
     pub(super) at: WallMs,
     /// The end of the maintenance window that covered it then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) covered_until: Option<WallMs>,
+    /// The name of the sibling that had announced that window, if it was the only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) covered_by: Option<String>,
+    /// Whether it had itself announced an open window for its site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_site_window: bool,
     /// Whether it was shut down then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_stopped: bool,
@@ -114,12 +122,16 @@ pub(super) struct Excerpt {
     pub(super) node: Vec<Period>,
     pub(super) members: BTreeMap<MemberCode, Vec<Period>>,
     pub(super) deliveries: Vec<Delivery>,
+    /// The ends of the windows that the node has announced for its site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) window_ends: Vec<WallMs>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     began: Option<WallMs>,
     run: Option<RunMark>,
+    window_ends: VecDeque<WallMs>,
     changes: BTreeMap<Subject, VecDeque<Change>>,
     /// Ordered by publication, so that all nodes of a site discard the same alerts.
     deliveries: BTreeMap<(MemberCode, AlertDirection), BTreeMap<(WallMs, RecordId), Delivery>>,
@@ -153,6 +165,12 @@ impl Record {
         match line {
             Line::Began(at) => self.began = Some(at),
             Line::Run(mark) => self.run = Some(mark),
+            Line::WindowEnd(at) => {
+                self.window_ends.push_back(at);
+                if self.window_ends.len() > CHANGES_MAX {
+                    self.window_ends.pop_front();
+                }
+            }
             Line::Change(change) => {
                 if *self.state_of(change.member) == change.state {
                     return false;
@@ -190,15 +208,16 @@ impl Record {
         let mut lines = Vec::from_iter(self.began.map(Line::Began));
         lines.extend(self.changes.values().flatten().cloned().map(Line::Change));
         lines.extend(self.deliveries().map(Line::Alert));
-        lines.extend(self.run.map(Line::Run));
+        lines.extend(self.window_ends.iter().copied().map(Line::WindowEnd));
+        lines.extend(self.run().map(Line::Run));
         lines
     }
 
-    /// Returns the number of changes and deliveries.
+    /// Returns the number of changes, deliveries and ends of windows.
     pub(super) fn size(&self) -> usize {
         let changes: usize = self.changes.values().map(VecDeque::len).sum();
         let deliveries: usize = self.deliveries.values().map(BTreeMap::len).sum();
-        changes + deliveries
+        changes + deliveries + self.window_ends.len()
     }
 
     pub(super) fn began(&self) -> Option<WallMs> {
@@ -206,7 +225,7 @@ impl Record {
     }
 
     pub(super) fn run(&self) -> Option<RunMark> {
-        self.run
+        self.run.clone()
     }
 
     pub(super) fn has_observed(&self, member: MemberCode) -> bool {
@@ -216,6 +235,16 @@ impl Record {
     pub(super) fn state_of(&self, subject: Subject) -> &State {
         let last = self.changes.get(&subject).and_then(VecDeque::back);
         last.map_or(&State::Unknown, |change| &change.state)
+    }
+
+    /// Returns the start and the reason of the absence of `member`, if it was absent when it was last observed.
+    pub(super) fn last_absence(&self, member: MemberCode) -> Option<(WallMs, &Absence)> {
+        let mut changes = self.changes.get(&Some(member))?.iter();
+        let last = changes.rfind(|change| change.state != State::Unknown)?;
+        match &last.state {
+            State::Down(absence) => Some((last.at, absence)),
+            State::Up | State::Unknown => None,
+        }
     }
 
     /// Iterates over the last change of each subject whose state is known.
@@ -236,7 +265,7 @@ impl Record {
 
     /// Returns the last time at which the lines of the latest run show the node running.
     pub(super) fn last_time(&self) -> WallMs {
-        let marked = self.run.unwrap_or_default().at;
+        let marked = self.run().unwrap_or_default().at;
         self.current().map(|it| it.at).fold(marked, WallMs::max)
     }
 
@@ -262,6 +291,7 @@ impl Record {
     pub(super) fn excerpt(&self, since: WallMs, until: WallMs, end: WallMs) -> Excerpt {
         let mut excerpt = Excerpt {
             complete_since: self.began.unwrap_or(until),
+            window_ends: self.window_ends.iter().copied().collect(),
             ..Excerpt::default()
         };
 

@@ -9,7 +9,7 @@ use vatra_api_types::OutageCause;
 use vatra_protocol::{MemberCode, WallMs};
 use vatra_replica::Now;
 
-use super::periods::{Absence, Period};
+use super::periods::{Absence, Excuse, Period};
 use super::record::{Change, Delivery, Excerpt, Line, Record, RunMark, State, Subject};
 use super::sample::Sample;
 
@@ -51,8 +51,14 @@ struct Run {
     /// The time of the last sample.
     last: Now,
     siblings: usize,
-    /// The members whose absence, or its new cause, has not been recorded yet, each with the time of its first sample.
-    settling: BTreeMap<MemberCode, Now>,
+    /// The members whose absence, or its new cause, has not been recorded yet.
+    settling: BTreeMap<MemberCode, Settling>,
+}
+
+struct Settling {
+    /// The time of the first sample with this absence.
+    first: Now,
+    absence: Absence,
 }
 
 /// What to write to the file.
@@ -121,10 +127,19 @@ impl Recorder {
 
         let mark = self.record.run().unwrap_or_default();
         let is_mark_due = mark.at.plus(MARK_INTERVAL_MS) <= now.wall;
-        if settling.is_none() || is_mark_due || mark.covered_until != sample.covered_until {
+        let is_window_changed = mark.covered_until != sample.covered_until
+            || mark.covered_by != sample.covered_by
+            || mark.has_site_window != sample.has_site_window;
+        if mark.has_site_window && !sample.has_site_window {
+            let end = mark.covered_until.map_or(now.wall, |end| end.min(now.wall));
+            self.add(Line::WindowEnd(end));
+        }
+        if settling.is_none() || is_mark_due || is_window_changed {
             self.add(Line::Run(RunMark {
                 at: now.wall,
                 covered_until: sample.covered_until,
+                covered_by: sample.covered_by.clone(),
+                has_site_window: sample.has_site_window,
                 is_stopped: false,
             }));
         }
@@ -176,7 +191,9 @@ impl Recorder {
         let elapsed_ms = now.mono.since(run.last.mono);
         let end = run.last.wall.plus(elapsed_ms + EXTRAPOLATION_MS);
         if elapsed_ms <= STALL_MS {
-            return self.record.excerpt(since, until, end);
+            let mut excerpt = self.record.excerpt(since, until, end);
+            self.add_continuing_outages(run, end, &mut excerpt);
+            return excerpt;
         }
 
         let mut excerpt = self.record.excerpt(since, until, run.last.wall);
@@ -201,8 +218,22 @@ impl Recorder {
         self.unsaved = None;
     }
 
+    /// Adds the settling members that were already absent in the previous run, so that their outages do not look finished.
+    fn add_continuing_outages(&self, run: &Run, end: WallMs, excerpt: &mut Excerpt) {
+        for (&member, settling) in &run.settling {
+            let is_unknown = *self.record.state_of(Some(member)) == State::Unknown;
+            if is_unknown && self.record.last_absence(member).is_some() {
+                excerpt.members.entry(member).or_default().push(Period {
+                    from: settling.first.wall,
+                    until: end,
+                    absence: Some(settling.absence.clone()),
+                });
+            }
+        }
+    }
+
     /// Returns the settling members of `run` if it continues at `now`, and otherwise ends it.
-    fn continue_run(&mut self, run: Run, now: Now) -> Option<BTreeMap<MemberCode, Now>> {
+    fn continue_run(&mut self, run: Run, now: Now) -> Option<BTreeMap<MemberCode, Settling>> {
         let elapsed_ms = now.mono.since(run.last.mono);
         let expected = run.last.wall.plus(elapsed_ms);
 
@@ -245,8 +276,14 @@ impl Recorder {
         cause: OutageCause,
         siblings: usize,
     ) -> Vec<Period> {
-        let covered_until = self.record.run().and_then(|mark| mark.covered_until);
-        let overrun = covered_until.map_or(from, |end| end.min(until).max(from));
+        let mark = self.record.run().unwrap_or_default();
+        let overrun = mark
+            .covered_until
+            .map_or(from, |end| end.min(until).max(from));
+        let planned = Absence {
+            excuse: mark.covered_by.map(|announcer| Excuse { announcer, cause }),
+            ..Absence::planned(OutageCause::Maintenance)
+        };
 
         let period = |from, until, absence| Period {
             from,
@@ -257,14 +294,14 @@ impl Recorder {
             }),
         };
         let mut periods = vec![
-            period(from, overrun, Absence::planned(OutageCause::Maintenance)),
+            period(from, overrun, planned),
             period(overrun, until, Absence::unplanned(cause)),
         ];
         periods.retain(|period| period.from < period.until);
         periods
     }
 
-    fn observe_members(&mut self, sample: &Sample, settling: &mut BTreeMap<MemberCode, Now>) {
+    fn observe_members(&mut self, sample: &Sample, settling: &mut BTreeMap<MemberCode, Settling>) {
         let now = sample.now;
         let observed = self.record.current().filter_map(|change| change.member);
         let departed = Vec::from_iter(observed.filter(|it| !sample.members.contains_key(it)));
@@ -279,19 +316,36 @@ impl Recorder {
                 continue;
             };
 
-            let from = match self.record.state_of(Some(member)) {
-                State::Up => now,
-                State::Down(recorded) if !supersedes(absence, recorded) => continue,
-                State::Down(_) | State::Unknown => {
-                    let first = earlier.get(&member).copied().unwrap_or(now);
+            // What this site plans does not excuse an outage that had begun without it, even before a restart.
+            let last = self.record.last_absence(member);
+            let absence = match last {
+                Some((_, recorded)) if is_our_plan(absence) && !recorded.is_planned => recorded,
+                _ => absence,
+            };
+            let absence = absence.clone();
+
+            let from = match (self.record.state_of(Some(member)), last) {
+                (State::Up, _) => now.wall,
+                (State::Down(recorded), _) if !supersedes(&absence, recorded) => continue,
+                // It takes some seconds to see that the other links stay up, and that our window is not the cause.
+                (State::Down(recorded), Some((began, _)))
+                    if recorded.is_own_window
+                        && !absence.is_planned
+                        && sample.covered_until.is_some()
+                        && now.wall < began.plus(SETTLING_MS) =>
+                {
+                    began
+                }
+                (State::Down(_) | State::Unknown, _) => {
+                    let first = earlier.get(&member).map_or(now, |it| it.first);
                     if now.mono.since(first.mono) < SETTLING_MS {
-                        settling.insert(member, first);
+                        settling.insert(member, Settling { first, absence });
                         continue;
                     }
-                    first
+                    first.wall
                 }
             };
-            self.change(Some(member), from.wall, State::Down(absence.clone()));
+            self.change(Some(member), from, State::Down(absence));
         }
     }
 
@@ -321,14 +375,12 @@ impl Recorder {
     }
 }
 
+fn is_our_plan(absence: &Absence) -> bool {
+    absence.is_own_window || (absence.is_planned && absence.cause == OutageCause::Drill)
+}
+
 /// Returns whether `new` explains the continuing absence of a member better than what is `recorded`.
 fn supersedes(new: &Absence, recorded: &Absence) -> bool {
-    // What this site plans does not excuse an outage that had begun without it.
-    let is_our_plan = new.is_own_window || (new.is_planned && new.cause == OutageCause::Drill);
-    if is_our_plan && !recorded.is_planned {
-        return false;
-    }
-
     // The error of each attempt to dial can be another, and only the first is kept.
     let has_first_reason = recorded.reason.is_none() && new.reason.is_some();
     (new.cause, new.is_planned) != (recorded.cause, recorded.is_planned) || has_first_reason

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_api_types::{Availability, Outage, OutageCause, OutageScope, UnknownPeriod};
 use vatra_protocol::{MemberCode, WallMs};
 
-use super::periods::{Period, clip, overlay};
+use super::periods::{Absence, Period, clip, overlay};
 use super::record::{Delivery, Excerpt};
 
 /// Maximum difference between the starts, and between the ends, of the outages in one group, in milliseconds.
@@ -79,8 +79,11 @@ impl SiteHistory {
     }
 
     fn add_own_site(&mut self, query: &Query, excerpts: &BTreeMap<String, Excerpt>) {
-        let nodes = excerpts.values().map(|it| overlay(&it.node, own_state));
-        let nodes = Vec::from_iter(nodes);
+        let mut nodes = Vec::new();
+        for excerpt in excerpts.values() {
+            let periods = split_at_window_ends(&excerpt.node, excerpts);
+            nodes.push(overlay(&periods, own_state));
+        }
 
         let site = query.clip(overlay(nodes.iter().flatten(), site_state));
         self.add(query, OutageScope::Site, &query.site, &site);
@@ -105,19 +108,29 @@ impl SiteHistory {
         }
         members.retain(|member, periods| !periods.is_empty() || query.members.contains(member));
 
-        // With one other member, nothing shows on which side the fault was.
-        let observed_count = members.values().filter(|it| !it.is_empty()).count();
         let contacts = members.values().flatten().filter(|it| it.absence.is_none());
         let connected = overlay(contacts, |covering| covering.first().copied());
 
-        let first = self.outages.len();
-        for (member, periods) in &members {
-            self.add(query, OutageScope::Member, &member.to_string(), periods);
+        let mut unplanned = members.clone();
+        for periods in unplanned.values_mut() {
+            periods.retain(|it| plan_of(it) == Some(false));
         }
-        for outage in &mut self.outages[first..] {
-            let is_unexplained = outage.cause == OutageCause::NoContact;
-            if is_unexplained && observed_count > 1 && is_mostly_outside(outage, &connected) {
-                outage.cause = OutageCause::Isolated;
+
+        for (member, periods) in &members {
+            let first = self.outages.len();
+            self.add(query, OutageScope::Member, &member.to_string(), periods);
+
+            for outage in &mut self.outages[first..] {
+                if outage.cause != OutageCause::NoContact || !is_mostly_outside(outage, &connected)
+                {
+                    continue;
+                }
+
+                // Only a second unplanned absence shows on which side the fault was.
+                let mut others = unplanned.iter().filter(|(other, _)| *other != member);
+                if others.any(|(_, absences)| !is_mostly_outside(outage, absences)) {
+                    outage.cause = OutageCause::Isolated;
+                }
             }
         }
     }
@@ -171,6 +184,37 @@ impl SiteHistory {
             });
         }
     }
+}
+
+/// Makes the downtime in a node's `periods` unplanned from the time at which a sibling ended the window that covered it.
+fn split_at_window_ends(periods: &[Period], excerpts: &BTreeMap<String, Excerpt>) -> Vec<Period> {
+    let overrun_of = |period: &Period| {
+        let absence = period.absence.as_ref()?;
+        let excuse = absence.excuse.as_ref()?;
+        let ends = excerpts.get(&excuse.announcer)?.window_ends.iter();
+        let end = ends
+            .filter(|end| (period.from..period.until).contains(*end))
+            .min()?;
+        Some(Period {
+            from: *end,
+            until: period.until,
+            absence: Some(Absence {
+                siblings: absence.siblings,
+                ..Absence::unplanned(excuse.cause)
+            }),
+        })
+    };
+
+    let mut result = Vec::new();
+    for period in periods {
+        let overrun = overrun_of(period);
+        result.push(Period {
+            until: overrun.as_ref().map_or(period.until, |it| it.from),
+            ..period.clone()
+        });
+        result.extend(overrun);
+    }
+    result
 }
 
 /// Returns whether the absence in `period` is planned, or `None` if there is none.

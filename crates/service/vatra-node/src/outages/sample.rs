@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::{
-    CutStatus, Finding, LinkDownCause, MemberStatus, NodeStatus, OutageCause, Reachability, Status,
+    CutStatus, Finding, LinkDownCause, MaintenanceScope, MemberStatus, NodeStatus, OutageCause,
+    Reachability, Status,
 };
 use vatra_protocol::text::truncate;
 use vatra_protocol::{MemberCode, WallMs};
 use vatra_replica::Now;
+use vatra_runtime::clock::wall;
 
 use super::periods::Absence;
 use super::record::Record;
@@ -23,6 +25,10 @@ pub(super) struct Sample {
     pub(super) siblings: usize,
     /// The end of the maintenance window that covers this node.
     pub(super) covered_until: Option<WallMs>,
+    /// The name of the sibling that has announced that window, if it is the only one.
+    pub(super) covered_by: Option<String>,
+    /// Whether this node has itself announced an open window for its site.
+    pub(super) has_site_window: bool,
     /// The reason why this node cannot store alerts, if it cannot.
     pub(super) failure: Option<Absence>,
     /// The other members, each with `None` if it is reachable.
@@ -36,7 +42,7 @@ pub(super) struct Plans {
     pub(super) is_cut: bool,
     /// The member has announced its absence.
     pub(super) is_excused: bool,
-    /// This node has announced its own.
+    /// A window that covers this node explains it.
     pub(super) is_covered: bool,
 }
 
@@ -49,7 +55,16 @@ impl Sample {
         status: &Status,
         findings: &[Finding],
     ) -> Sample {
-        let covered_until = context.windows().covered_until();
+        let windows = context.windows().covering();
+        let covered_until = windows.iter().map(|it| it.until).max();
+        let covered_by = match windows.as_slice() {
+            [window] if window.node != status.node => Some(window.name.clone()),
+            _ => None,
+        };
+        let mut own_windows = windows.iter().filter(|it| it.node == status.node);
+        let has_site_window = own_windows.any(|it| it.scope == MaintenanceScope::Site);
+
+        let planned_members = context.windows().coverage(&context.trust()).planned_members;
         let failure = findings.iter().find(|it| prevents_storing(it));
         let failure = failure.map(|finding| Absence {
             reason: Some(finding.code.to_string()),
@@ -69,10 +84,11 @@ impl Sample {
                     continue;
                 }
                 Reachability::Unreachable => {
+                    let planned_until = planned_members.get(&member.member);
                     let plans = Plans {
                         is_cut: status.cuts.iter().any(|cut| cuts_off(cut, member)),
                         is_excused: member.excused_until.is_some(),
-                        is_covered: covered_until.is_some(),
+                        is_covered: planned_until.is_some_and(|end| *end > wall()),
                     };
                     Some(absence(plans, member.cause, member.reason.as_deref()))
                 }
@@ -84,6 +100,8 @@ impl Sample {
             now,
             siblings,
             covered_until,
+            covered_by,
+            has_site_window,
             failure,
             members,
         }

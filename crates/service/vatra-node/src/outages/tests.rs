@@ -48,6 +48,8 @@ struct Node {
     clock_error_s: i64,
     is_frozen: bool,
     covered_until: Option<WallMs>,
+    covered_by: Option<String>,
+    has_site_window: bool,
     failure: Option<Absence>,
     absent: BTreeMap<&'static str, Absence>,
 }
@@ -108,6 +110,8 @@ impl Site {
                     now,
                     siblings,
                     covered_until: node.covered_until.filter(|end| now.wall < *end),
+                    covered_by: node.covered_by.clone(),
+                    has_site_window: node.has_site_window,
                     failure: node.failure.clone(),
                     members: MEMBERS
                         .map(|it| (code(it), node.absent.get(it).cloned()))
@@ -386,12 +390,7 @@ fn own_window_plans_the_downtime_until_its_end() {
 
 #[test]
 fn own_plans_excuse_neither_an_earlier_outage_nor_one_that_a_sibling_sees() {
-    let covered = Plans {
-        is_covered: true,
-        ..Plans::default()
-    };
-    let covered = absence(covered, None, None);
-
+    let covered = own_window();
     let mut site = Site::of(2);
     for plan in [covered.clone(), Absence::planned(OutageCause::Drill)] {
         site.set("LT", Some(no_contact()));
@@ -412,6 +411,85 @@ fn own_plans_excuse_neither_an_earlier_outage_nor_one_that_a_sibling_sees() {
             "LT 200..290 NoContact",
             "PL 300..350 NoContact",
             "EE 350..400 Maintenance planned"
+        ]
+    );
+}
+
+fn own_window() -> Absence {
+    let covered = Plans {
+        is_covered: true,
+        ..Plans::default()
+    };
+    absence(covered, None, None)
+}
+
+#[test]
+fn restart_neither_excuses_an_earlier_outage_nor_makes_it_look_finished() {
+    for plan in [own_window(), Absence::planned(OutageCause::Drill)] {
+        let mut site = Site::of(1);
+        site.set("LT", Some(no_contact()));
+        site.run(10);
+        site.set("LT", Some(plan));
+        site.run(10);
+        site.stop(0);
+        site.run(10);
+        site.nodes[0].start();
+
+        for _ in 0..20 {
+            site.run(1);
+            let expected = format!("LT 130..{} NoContact", site.second);
+            assert_eq!(site.outages().last(), Some(&expected));
+        }
+    }
+}
+
+#[test]
+fn absence_that_own_window_turns_out_not_to_explain_is_unplanned_from_its_start() {
+    let mut site = Site::of(1);
+    site.nodes[0].covered_until = Some(at(900));
+    site.set("PL", Some(own_window()));
+    site.run(11);
+    site.cut("PL", no_contact(), 9);
+    assert_eq!(site.outages(), ["PL 100..120 NoContact"]);
+}
+
+#[test]
+fn announced_absences_do_not_make_a_crash_an_isolation() {
+    let mut site = Site::of(1);
+    for member in ["EE", "LT"] {
+        site.set(member, Some(Absence::planned(OutageCause::Maintenance)));
+    }
+    site.run(10);
+    site.cut("PL", no_contact(), 60);
+    assert_eq!(site.outages()[2..], ["PL 110..170 NoContact"]);
+}
+
+#[test]
+fn end_of_a_site_window_ends_the_planned_time_only_of_the_siblings_that_it_covered() {
+    let mut site = Site::of(3);
+    for node in &mut site.nodes {
+        node.covered_until = Some(at(900));
+    }
+    site.nodes[0].has_site_window = true;
+    site.nodes[1].covered_by = Some("kyiv-0".to_owned());
+    site.run(10);
+    site.stop(1);
+    site.stop(2);
+    site.run(40);
+
+    site.nodes[0].covered_until = None;
+    site.nodes[0].has_site_window = false;
+    site.run(50);
+    site.stop(0);
+    site.nodes.iter_mut().for_each(Node::start);
+    site.run(1);
+
+    assert_eq!(
+        site.outages(),
+        [
+            "kyiv-1 110..150 Maintenance planned",
+            "kyiv-2 110..200 Maintenance planned",
+            "kyiv-1 150..200 Stopped"
         ]
     );
 }

@@ -2,7 +2,8 @@
 //!
 //! A node is *covered* by its own window, or by a site window from its site. A member is *excused* if each of its nodes is
 //! covered, or was already unreachable when the window arrived. An absence is *planned* if the absent party is covered or
-//! excused, or if this node is covered and the absence has not preceded that.
+//! excused, or if this node is covered and the absence has neither preceded that nor lasted while this node reached
+//! another member.
 
 use std::collections::BTreeMap;
 

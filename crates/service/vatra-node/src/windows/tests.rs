@@ -18,6 +18,7 @@ struct Fixture {
     certificates: Vec<NodeCertificate>,
     lost_at: BTreeMap<usize, WallMs>,
     reports: BTreeMap<usize, WindowReport>,
+    is_drill: bool,
 }
 
 fn minute(number: u64) -> WallMs {
@@ -65,19 +66,25 @@ impl Fixture {
             certificates,
             lost_at: BTreeMap::new(),
             reports: BTreeMap::new(),
+            is_drill: false,
         }
     }
 
     fn follow(&mut self) {
         let nodes = views(&self.certificates, &self.lost_at, &self.reports);
         self.state.follow(&nodes);
+        self.state.exclude_unrelated_absences(&nodes, self.is_drill);
     }
 
     fn pass(&mut self, minutes: u64) {
+        self.pass_ms(minutes * MINUTE_MS);
+    }
+
+    fn pass_ms(&mut self, ms: u64) {
         let Now { mono, wall } = self.state.now;
         self.state.advance(Now {
-            mono: mono.plus(minutes * MINUTE_MS),
-            wall: wall.plus(minutes * MINUTE_MS),
+            mono: mono.plus(ms),
+            wall: wall.plus(ms),
         });
         self.follow();
     }
@@ -298,4 +305,49 @@ fn beacon_without_the_window_ends_it_unless_it_is_older() {
 
     fixture.announce(PL_1, minute(30), MaintenanceScope::Node);
     assert_eq!(fixture.excused("PL"), Some(minute(30)));
+}
+
+#[test]
+fn own_window_does_not_explain_an_absence_while_another_member_is_reachable() {
+    let mut fixture = Fixture::new();
+    fixture.open(30);
+    fixture.lose(PL_1);
+    fixture.pass_ms(LINK_SPREAD_MS);
+    assert_eq!(fixture.planned("PL"), None);
+
+    // The work begins, and the verdict on PL stands.
+    fixture.lose(LT_1);
+    fixture.lose(LT_2);
+    fixture.restart(minute(5));
+    assert_eq!(fixture.planned("PL"), None);
+    assert_eq!(fixture.planned("LT"), Some(minute(30)));
+    assert_eq!(fixture.coverage().planned_isolation, Some(minute(30)));
+}
+
+#[test]
+fn own_window_explains_links_that_drop_seconds_apart_and_a_partial_drill() {
+    let mut fixture = Fixture::new();
+    fixture.open(30);
+    fixture.lose(PL_1);
+    fixture.pass_ms(LINK_SPREAD_MS - 1);
+    fixture.lost_at.insert(LT_1, fixture.state.now.wall);
+    fixture.lose(LT_2);
+    fixture.pass(1);
+    assert_eq!(fixture.planned("PL"), Some(minute(30)));
+
+    fixture.is_drill = true;
+    fixture.lost_at.remove(&LT_1);
+    fixture.pass(1);
+    fixture.pass(1);
+    assert_eq!(fixture.planned("PL"), Some(minute(30)));
+}
+
+#[test]
+fn site_window_covers_a_stopped_sibling_while_other_members_are_reachable() {
+    let mut fixture = Fixture::new();
+    fixture.certificates[LT_2].member = code("UA");
+    fixture.announce(UA_2, minute(30), MaintenanceScope::Site);
+    fixture.lose(LT_2);
+    fixture.pass(1);
+    assert_eq!(fixture.covered(LT_2), Some(minute(30)));
 }

@@ -5,7 +5,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use vatra_api_types::{
-    ClearBody, FindingCode, MaintenanceRequest, MaintenanceScope, MaintenanceStarted, Status,
+    ClearBody, FindingCode, MaintenanceRequest, MaintenanceScope, MaintenanceStarted, OutageCause,
+    Status,
 };
 use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
@@ -243,6 +244,76 @@ fn node_in_maintenance_hands_its_pager_to_a_sibling() {
         let published_at = site.publish(3).await;
         advance(5).await;
         site.assert_paged(&["new"], published_at);
+    });
+}
+
+#[test]
+fn sibling_in_maintenance_is_no_successor() {
+    in_paused_time(async {
+        let site = Site::start(Federation::with_site_of(2).await).await;
+        let first = site.federation.deliverer(Kind::Webhook).unwrap();
+        let started = site.announce(first, MaintenanceScope::Node, 600).await;
+        assert!(started.kept.is_empty(), "{started:?}");
+
+        // Whichever of them has the pager now, one of these delivers nothing.
+        for node in [1 - first, first, 1 - first] {
+            let started = site.announce(node, MaintenanceScope::Node, 600).await;
+            assert!(started.handed_over.is_empty(), "{started:?}");
+            assert_eq!(started.kept, ["webhook"]);
+        }
+    });
+}
+
+#[test]
+fn report_shows_the_window_and_the_overrun_of_a_stopped_node() {
+    const LT: usize = 2;
+
+    in_paused_time(async {
+        let mut site = Site::start(Federation::with_site_of(2).await).await;
+        let since = wall();
+        let lt_end = site
+            .announce(LT, MaintenanceScope::Node, 20)
+            .await
+            .window
+            .until;
+        site.announce(0, MaintenanceScope::Site, 600).await;
+
+        let stopped_at = wall();
+        site.federation.stop(1).await;
+        site.federation.stop(LT).await;
+        advance(12).await;
+        let site_end = wall();
+        assert!(site.federation.node(0).admin().end_maintenance().unwrap());
+
+        advance(24).await;
+        let started_at = wall();
+        site.federation.heal().await;
+        advance(5).await;
+
+        let sibling = site.federation.node(1).identity().node;
+        for (node, name, end, cause) in [
+            (0, "LT", lt_end, OutageCause::NoContact),
+            (0, &*sibling, site_end, OutageCause::Stopped),
+            (LT, "", lt_end, OutageCause::Stopped),
+        ] {
+            let node = site.federation.node(node);
+            let report = node.outages().report(&admin(), Some(since), None).await;
+            let report = report.unwrap();
+
+            let name = if name.is_empty() { &*report.site } else { name };
+            let outages = Vec::from_iter(report.outages.iter().filter(|it| it.name == name));
+            let causes = Vec::from_iter(outages.iter().map(|it| (it.cause, it.planned)));
+            assert_eq!(
+                causes,
+                [(OutageCause::Maintenance, true), (cause, false)],
+                "{report:?}"
+            );
+
+            let times = [outages[0].from, outages[1].from, outages[1].until];
+            for (time, expected) in times.into_iter().zip([stopped_at, end, started_at]) {
+                assert!(time.0.abs_diff(expected.0) <= REACTION_MS, "{outages:?}");
+            }
+        }
     });
 }
 
