@@ -8,6 +8,9 @@ import { DatabaseSync } from "node:sqlite";
 /** @typedef {{title: string, severity: string}} Alert */
 /** @typedef {{op: "put", id: string, data: Alert} | {op: "delete", id: string} | {op: "synced"}} Line */
 
+// The alerts may be sealed, so only the owner may read the database and its journal.
+process.umask(0o077);
+
 const db = new DatabaseSync(process.argv[2] ?? "alerts.db", { timeout: 60_000 });
 db.exec(`
   PRAGMA secure_delete = ON; -- An erased alert must not stay in a free page.

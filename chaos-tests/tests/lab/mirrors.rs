@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
@@ -273,6 +274,103 @@ fn named_mirror_reads_again_what_another_process_has_acknowledged_in_its_file() 
     let contacts = Filters::default().with("record", "contact");
     let refusal = client.mirror(&path, contacts).err().context("accepted")?;
     assert!(refusal.to_string().contains("record=contact"), "{refusal}");
+
+    for key in ["name", "text", "grouped"] {
+        let filters = Filters::default().with(key, "true");
+        let refusal = client.mirror(&path, filters).err().context("accepted")?;
+        assert!(refusal.to_string().contains(key), "{refusal}");
+    }
+    Ok(())
+}
+
+#[test]
+fn named_mirror_reads_again_what_a_second_file_has_acknowledged() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let client = site.client(0);
+
+    let mut titles = Vec::new();
+    for service in Service::both(&site)? {
+        let second = Service {
+            name: service.name,
+            program: service.program.clone(),
+            file: service.file.with_extension("second"),
+            client: service.client.clone(),
+        };
+        second.catch_up("status=active")?;
+        service.catch_up("status=active")?;
+
+        client.publish(&alert(service.name, "green"))?;
+        titles.insert(0, service.name);
+        site.wait("the alert", || {
+            Ok(second.catch_up("status=active")? == titles)
+        })?;
+        assert_eq!(service.catch_up("status=active")?, titles);
+    }
+    Ok(())
+}
+
+/// Answers each request with the next status and body. Returns the address, and the request lines as they arrive.
+fn scripted_node(responses: Vec<(u16, String)>) -> Result<(String, Receiver<String>)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}", listener.local_addr()?);
+
+    let (sender, requests) = mpsc::channel();
+    std::thread::spawn(move || {
+        for (status, body) in responses {
+            let mut connection = BufReader::new(listener.accept()?.0);
+            let lines = connection.by_ref().lines().map_while(Result::ok);
+            let head = Vec::from_iter(lines.take_while(|it| !it.is_empty()));
+            let length = head
+                .iter()
+                .find_map(|it| it.strip_prefix("content-length: "));
+            connection.read_exact(&mut vec![0; length.unwrap_or("0").parse()?])?;
+            sender.send(head[0].clone())?;
+
+            let headers = format!("connection: close\r\ncontent-length: {}", body.len());
+            write!(
+                connection.get_mut(),
+                "HTTP/1.1 {status} \r\n{headers}\r\n\r\n{body}"
+            )?;
+        }
+        anyhow::Ok(())
+    });
+    Ok((url, requests))
+}
+
+#[test]
+fn first_load_behind_a_balancer_restarts_only_on_another_node() -> Result<()> {
+    let checkpoint = |store: &str, caught_up: bool| {
+        let event = json!({
+            "specversion": "1.0", "id": "1", "source": "vatra://UA/ab", "type": "vatra.checkpoint",
+            "time": "2026-11-24T02:30:00.000Z", "datacontenttype": "application/json", "cursor": format!("{store}.1"),
+            "data": {"position": 1, "caught_up": caught_up, "ready": true, "isolated": false},
+        });
+        (200, format!("{event}\n"))
+    };
+    let reply = |status: u16| (status, "{}".to_owned());
+    let script = [
+        ("reset", checkpoint("x", false)),
+        ("acknowledge", reply(409)),
+        ("acknowledge", reply(200)),
+        ("resume", checkpoint("x", false)),
+        ("acknowledge", reply(200)),
+        ("resume", checkpoint("y", true)),
+        ("reset", checkpoint("y", true)),
+        ("acknowledge", reply(200)),
+    ];
+    let (expected, responses): (Vec<_>, Vec<_>) = script.into_iter().unzip();
+    let (url, requests) = scripted_node(responses)?;
+
+    let dir = tempfile::tempdir()?;
+    let client = vatra_client::Client::new(&[&url], "token")?;
+    let mirror = client.mirror(dir.path().join("mirror"), Filters::default())?;
+    wait(mirror.named("service").catch_up(|_| ()))?;
+
+    let kinds = requests.try_iter().map(|line| {
+        let mut kinds = ["reset", "acknowledge"].into_iter();
+        kinds.find(|it| line.contains(*it)).unwrap_or("resume")
+    });
+    assert_eq!(Vec::from_iter(kinds), expected);
     Ok(())
 }
 

@@ -9,7 +9,7 @@ import threading
 import unittest
 from unittest import mock
 
-from vatra import Mirror, Site
+from vatra import Mirror, Refused, Site
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -23,7 +23,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         node = self.server
         if "stream" in self.path:
             node.streams.append((self.path, self.headers["Last-Event-ID"]))
-            self.reply(200, "".join(json.dumps(it) + "\n" for it in node.events))
+            events = node.scripts.pop(0) if node.scripts else node.events
+            self.reply(200, "".join(json.dumps(it) + "\n" for it in events))
         elif "on-call" in self.path:
             status, items = node.on_call.pop(0)
             self.reply(status, json.dumps({"items": items}))
@@ -33,7 +34,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.on_acknowledge(body["cursor"])
-        self.reply(200, "{}")
+        self.server.conflicts -= 1
+        self.reply(409 if self.server.conflicts >= 0 else 200, "{}")
 
     def reply(self, status, text):
         self.send_response(status)
@@ -60,6 +62,10 @@ def checkpoint(cursor, caught_up=True, seconds=0):
     return {"type": "vatra.checkpoint", "cursor": cursor, "time": time, "data": data}
 
 
+def at_node(store, *events):
+    return [{**it, "cursor": f"{store}.{it['cursor']}"} for it in events]
+
+
 def on_shift(person, until):
     people = [{"contact": person, "until": f"2026-01-01T{until}.000Z"}]
     return [{"member": "UA", "people": people}]
@@ -71,6 +77,7 @@ class ClientTest(unittest.TestCase):
         self.node = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.node.connections, self.node.streams = 0, []
         self.node.closes_silently = False
+        self.node.scripts, self.node.conflicts = [], 0
         self.node.on_acknowledge = self.acknowledged.append
         threading.Thread(target=self.node.serve_forever, args=[0.01]).start()
         self.addCleanup(self.node.server_close)
@@ -124,9 +131,9 @@ class ClientTest(unittest.TestCase):
         saved = {}
         self.node.on_acknowledge = lambda it: saved.update({it: set(mirror().alerts)})
         first = [put("a"), put("b"), checkpoint("1", False)]
-        self.node.events = [*first, put("c"), checkpoint("2")]
+        self.node.events = at_node("x", *first, put("c"), checkpoint("2"))
         self.assertRaises(KeyboardInterrupt, mirror(on_update=crash_at_c).run)
-        self.assertEqual(saved, {"a": {"a"}, "1": {"a", "b"}})
+        self.assertEqual(saved, {"x.a": {"a"}, "x.1": {"a", "b"}})
 
         stale = mirror()
         mirror().catch_up()
@@ -134,6 +141,47 @@ class ClientTest(unittest.TestCase):
         stale.catch_up()
         resets = ["reset=true" in path for path, _ in self.node.streams]
         self.assertEqual(resets, [True, True, False, True])
+
+    def test_first_load_continues_on_its_node_and_restarts_on_another(self):
+        self.site._fail_over = lambda error: None
+        self.node.scripts = [
+            at_node("x", put("a")),
+            at_node("x", put("b")),
+            at_node("y", checkpoint("1")),
+            at_node("y", put("c"), checkpoint("2")),
+        ]
+        Mirror(self.site, self.path, name="siem").catch_up()
+        resets = ["reset=true" in path for path, _ in self.node.streams]
+        self.assertEqual(resets, [True, False, False, True])
+
+    def test_acknowledgement_is_repeated_on_new_connections_and_then_reported(self):
+        self.node.events, self.node.conflicts = [put("a")], 2
+        events = self.site.follow("siem")
+        self.assertTrue(self.site.acknowledge("siem", next(events)))
+        self.assertEqual(self.node.connections, 4)
+
+        self.node.conflicts = 1000
+        events = self.site.follow("siem")
+        with self.assertLogs("vatra", "WARNING") as logs:
+            for _ in range(3):
+                self.assertFalse(self.site.acknowledge("siem", next(events)))
+        self.assertEqual(len(logs.output), 1)
+
+    def test_mirror_reports_that_it_waits_for_its_node(self):
+        self.node.events = [checkpoint(str(it), it == 4) for it in range(5)]
+        with self.assertLogs("vatra", "WARNING") as logs:
+            Mirror(self.site, self.path).catch_up()
+        self.assertEqual(len(logs.output), 1)
+
+    def test_mirror_refuses_other_parameters_and_asks_for_the_upgrade_of_a_node(self):
+        for key in ("name", "text", "grouped"):
+            with self.assertRaisesRegex(ValueError, key):
+                Mirror(self.site, self.path, {key: "true"})
+
+        refusal = Refused(400, {"detail": 'unknown parameter "reset"'})
+        self.site._open_stream = mock.Mock(side_effect=refusal)
+        with self.assertRaisesRegex(Refused, "upgrade"):
+            Mirror(self.site, self.path, name="siem").catch_up()
 
     def test_mirror_resumes_from_the_file_of_an_earlier_version_and_then_appends(self):
         selection = [{}, hashlib.sha256(b"token").hexdigest()[:16]]

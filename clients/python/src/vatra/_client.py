@@ -48,6 +48,10 @@ ROUTINE_FAILURE_MAX = 3
 ACK_PENDING_MAX = 100_000
 # Time in seconds after which processed events are acknowledged without waiting for a checkpoint.
 ACK_INTERVAL = 1
+# Number of times that an acknowledgement is repeated after status 409.
+ACK_RETRIES_MAX = 8
+# Number of consecutive acknowledgements that may fail without a warning, as they do in a failover.
+ROUTINE_LOST_ACKS_MAX = 2
 UNAVAILABLE = (OSError, http.client.HTTPException)
 
 logger = logging.getLogger("vatra")
@@ -108,6 +112,10 @@ class Site:
         self._has_lost_ack = False
         # For each subscription, the cursors of its current connection that can be acknowledged.
         self._unacknowledged: dict[object, deque[str]] = {}
+        # For each subscription, the store whose node has accepted the latest acknowledgement since the last reset.
+        self._acknowledged_store: dict[object, str] = {}
+        # Number of acknowledgements that have failed since the last successful one.
+        self._lost_acks = 0
 
     def close(self) -> None:
         """Closes the connection that is kept open between requests. A later request opens another."""
@@ -258,8 +266,14 @@ class Site:
     def stream(self, query: Mapping[str, object], cursor: str = "") -> Iterator[Event]:
         """Yields the events after `cursor` indefinitely, including checkpoints and resets."""
         query = dict(query)
+        name = query.get("name")
+        wants_reset = query.pop("reset", False) in (True, "true")
+        self._acknowledged_store.pop(name, None)
         while True:
-            path = f"stream.ndjson?{_encode(query)}"
+            # A node that has accepted an acknowledgement continues the replay. Another reset would restart it.
+            sends_reset = wants_reset and name not in self._acknowledged_store
+            reset = {"reset": True} if sends_reset else {}
+            path = f"stream.ndjson?{_encode({**query, **reset})}"
             self._has_lost_ack = False
             unacknowledged: deque[str] = deque(maxlen=ACK_PENDING_MAX)
             if "name" in query:
@@ -270,13 +284,22 @@ class Site:
                     # Discard a truncated line. The event is sent again in full after reconnecting.
                     while (line := stream.readline()).endswith(b"\n"):
                         event: Event = json.loads(line)
+
+                        # Another node may not have learned of the reset, and would resume from the position before it.
+                        # The address cannot show the change of node, because it may be that of a load balancer.
+                        store = _store_of(event["cursor"])
+                        has_moved = self._acknowledged_store.get(name, store) != store
+                        if has_moved or event["type"] == "vatra.reset":
+                            self._acknowledged_store.pop(name, None)
+                        if has_moved and wants_reset:
+                            break
+
                         cursor = event["cursor"]
                         if "name" in query:
                             unacknowledged.append(cursor)
 
-                        # Until then, the next node may not have learned of the reset.
                         if event["data"].get("caught_up"):
-                            query.pop("reset", None)
+                            wants_reset = False
                         yield event
 
                         # Without an acknowledgement, the node may hold back further events.
@@ -289,24 +312,48 @@ class Site:
 
     def acknowledge(self, name: str, event: Event) -> bool:
         """Acknowledges this event and all earlier ones. Returns False if that failed; they may then be redelivered."""
-        body = AcknowledgeBody(cursor=event["cursor"])
         unacknowledged = self._unacknowledged.get(name, deque())
         is_current = event["cursor"] in unacknowledged
         while is_current and unacknowledged.popleft() != event["cursor"]:
             pass
 
         try:
-            self._request("POST", f"subscriptions/{_quote(name)}/acknowledge", body, {})
-            return True
+            retries = ACK_RETRIES_MAX if is_current else 0
+            self._send_acknowledgement(name, event["cursor"], retries)
         except (OSError, http.client.HTTPException, Refused) as error:
             if isinstance(error, Refused) and error.status != 409:
                 raise
-            logger.info("failed to acknowledge an event: %s", error)
+
+            self._lost_acks += is_current
+            if self._lost_acks > ROUTINE_LOST_ACKS_MAX:
+                logger.warning(
+                    "acknowledgements keep failing; they must reach the same node as the stream: %s",
+                    error,
+                )
+            else:
+                logger.info("failed to acknowledge an event: %s", error)
 
             # Reconnecting for an event of an earlier connection would invalidate the events that were read since, and
             # so on for ever. The node sends this one again anyway.
             self._has_lost_ack |= is_current
             return False
+
+        self._lost_acks = 0
+        if is_current:
+            self._acknowledged_store[name] = _store_of(event["cursor"])
+        return True
+
+    def _send_acknowledgement(self, name: str, cursor: str, retries: int) -> None:
+        """Repeats the request after status 409, because a load balancer may have chosen another node than the stream's."""
+        path = f"subscriptions/{_quote(name)}/acknowledge"
+        for attempt in range(retries + 1):
+            try:
+                self._request("POST", path, AcknowledgeBody(cursor=cursor), {})
+                return
+            except Refused as error:
+                # An error closes the connection, so the next attempt uses a new one.
+                if error.status != 409 or attempt == retries:
+                    raise
 
     def _call(
         self,
@@ -453,6 +500,11 @@ def _parse_address(address: str) -> urllib.parse.SplitResult:
     raise ValueError(
         f'invalid address {address!r}: addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]'
     )
+
+
+def _store_of(cursor: str) -> str:
+    """Returns the ID of the store that has issued `cursor`. Each node has its own."""
+    return cursor.partition(".")[0]
 
 
 def _quote(segment: str) -> str:

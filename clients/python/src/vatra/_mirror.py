@@ -19,6 +19,8 @@ from .types import AlertView, ContactView, Event, OnCall
 EMPTY_CURSOR = "p1."
 # The key of the on-call list in the file. The other keys are the IDs of records.
 ON_CALL = "on-call"
+# Number of consecutive checkpoints without `caught_up` that show that the node itself is behind.
+WAITING_CHECKPOINTS_MIN = 2
 
 
 class Mirror:
@@ -65,6 +67,10 @@ class Mirror:
             )
         if "name" in self._filters:
             raise ValueError("name is not a filter; pass it as the argument name")
+        for key in self._filters.keys() & {"text", "grouped"}:
+            raise ValueError(
+                f"a mirror cannot have the filter {key}, with which its copy would differ from the node's list; omit it"
+            )
 
         self._journal = Journal(os.fspath(path))
         saved = self._journal.load()
@@ -144,6 +150,12 @@ class Mirror:
                 if self._name and error.status == 404:
                     self._start_over()
                     self._save()
+                if error.problem.get("detail") == 'unknown parameter "reset"':
+                    problem = error.problem.copy()
+                    problem["detail"] = (
+                        "the node is too old for a named mirror; upgrade it to 0.5.0 or later, or omit the name"
+                    )
+                    raise Refused(error.status, problem) from None
                 raise
 
     def _start_over(self) -> None:
@@ -165,6 +177,7 @@ class Mirror:
                 query["reset"] = True
 
         save_at = float("-inf")
+        waiting_checkpoints = 0
         for event in self._site.stream(query, self._cursor):
             self._apply(event)
             self._cursor = event["cursor"]
@@ -177,6 +190,14 @@ class Mirror:
                 if self._name:
                     self._site.acknowledge(self._name, event)
                 save_at = time.monotonic() + ACK_INTERVAL
+
+            is_waiting = is_checkpoint and not event["data"].get("caught_up")
+            waiting_checkpoints = waiting_checkpoints + 1 if is_waiting else 0
+            if waiting_checkpoints == WAITING_CHECKPOINTS_MIN:
+                logger.warning(
+                    "waiting for %s, which is recovering its records or is not ready; run `vatra doctor` there",
+                    self._site.nodes[0].netloc,
+                )
 
             if is_checkpoint:
                 if self._kind == "contact":

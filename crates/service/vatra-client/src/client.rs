@@ -6,13 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
+use reqwest::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue,
+};
 use reqwest::{Body, Method, Url};
 use rustls::ClientConfig;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::routes::{
-    CreateAlert, CreateAlerts, ImportBundle, PreviewAlert, ReadMe, Ready, UploadAttachment,
+    AcknowledgeStream, CreateAlert, CreateAlerts, ImportBundle, PreviewAlert, ReadMe, Ready,
+    UploadAttachment,
 };
 use vatra_api_types::{
     BUNDLE_TYPE, BulkLine, BundleLine, Endpoint, IdempotencyKey, Lines, NDJSON, Preview, Raw,
@@ -29,6 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to wait for the reason why a node has refused an upload.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of times that an acknowledgement is repeated after status 409.
+const ACK_RETRIES_MAX: usize = 8;
 
 /// Time to wait for a node that may replace one that is isolated or not ready. Local alerts wait meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -278,6 +283,30 @@ impl Client {
     #[must_use]
     pub fn follow(&self, query: StreamParameters) -> Events {
         Events::new(self.clone(), query)
+    }
+
+    /// Acknowledges an item of an open stream. A user of [`Client::follow`] calls [`Events::acknowledge`] instead.
+    ///
+    /// Only the node of the stream accepts the request, and a load balancer may choose another. After status 409, it is
+    /// therefore repeated a few times on new connections.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn acknowledge(&self, request: AcknowledgeStream) -> Result<(), Error> {
+        let mut request = encode(&request)?;
+        let mut retries = 0;
+        loop {
+            match self.execute(request.clone()).await {
+                Ok(response) => return response.json::<IgnoredAny>().await.map(|_| ()),
+                Err(error) if error.status() == Some(409) && retries < ACK_RETRIES_MAX => {}
+                Err(error) => return Err(error),
+            }
+
+            // The pool cannot be bypassed, but this removes each connection that is tried from it.
+            let close = HeaderValue::from_static("close");
+            request.headers.insert(CONNECTION, close);
+            retries += 1;
+        }
     }
 
     /// Sends any request to the current node, and returns the response whatever its status.

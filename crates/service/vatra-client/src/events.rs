@@ -1,7 +1,7 @@
 //! Event streams that resume after a failure.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,8 @@ use crate::{Client, Error, LineStream};
 
 /// Minimum interval between searches for a better node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
+/// Number of consecutive acknowledgements that may fail without a warning, as they do in a failover.
+const ROUTINE_LOST_ACKS_MAX: usize = 2;
 
 /// An event stream that resumes after its last event, on any node of the site.
 ///
@@ -34,6 +36,10 @@ pub struct Events {
     next_probe: Instant,
     /// Whether the latest acknowledgement has failed. The node may then hold back further events.
     has_lost_ack: AtomicBool,
+    /// Number of acknowledgements that have failed since the last successful one.
+    lost_acks: AtomicUsize,
+    /// The store whose node has accepted the latest acknowledgement, unless a reset has followed.
+    acknowledged_store: Mutex<Option<String>>,
     /// The cursors of the unacknowledged events of the current connection. The node's window bounds their number.
     unacknowledged: Mutex<VecDeque<CursorText>>,
 }
@@ -56,6 +62,8 @@ impl Events {
             condition: Condition::Good,
             next_probe: Instant::now(),
             has_lost_ack: AtomicBool::new(false),
+            lost_acks: AtomicUsize::new(0),
+            acknowledged_store: Mutex::default(),
             unacknowledged: Mutex::default(),
         }
     }
@@ -102,10 +110,38 @@ impl Events {
             self.stream = None;
         }
 
+        loop {
+            let event = self.read().await?;
+            let store = store_of(&event.cursor);
+            let previous = self.acknowledged_store().take_if(|it| it != store);
+
+            // This node may not have learned of the reset, and would resume from the position before it. The address cannot
+            // show the change of node, because it may be that of a load balancer.
+            if self.query.reset && previous.is_some() {
+                self.stream = None;
+                continue;
+            }
+
+            match event.data {
+                EventData::Reset { .. } => *self.acknowledged_store() = None,
+                EventData::Checkpoint {
+                    caught_up: true, ..
+                } => self.query.reset = false,
+                _ => {}
+            }
+            return Ok(event);
+        }
+    }
+
+    /// Reads an item from the stream, which it opens if necessary.
+    async fn read(&mut self) -> Result<Event, Error> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let query = self.query.clone();
+                // A node that has accepted an acknowledgement continues the replay. Another reset would restart it.
+                let mut query = self.query.clone();
+                query.reset &= self.acknowledged_store().is_none();
+
                 let stream = self.client.lines(FollowStreamLines { query }).await?;
                 self.unacknowledged().clear();
                 self.stream.insert(stream)
@@ -118,14 +154,6 @@ impl Events {
                     EventData::Checkpoint { isolated: true, .. } => Condition::Isolated,
                     _ => Condition::Good,
                 };
-
-                // Until then, the next node may not have learned of the reset.
-                if let EventData::Checkpoint {
-                    caught_up: true, ..
-                } = event.data
-                {
-                    self.query.reset = false;
-                }
 
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
                 if self.node.url() != stream.url() {
@@ -167,7 +195,7 @@ impl Events {
         has_moved
     }
 
-    /// Makes each new connection ask for a reset, until the stream has caught up.
+    /// Makes the stream ask each node for a reset until that accepts an acknowledgement. This ends when it has caught up.
     pub(crate) fn request_reset(&mut self) {
         self.query.reset = true;
     }
@@ -175,6 +203,12 @@ impl Events {
     /// Returns a client for the node that sent the last event.
     pub(crate) fn node(&self) -> &Client {
         &self.node
+    }
+
+    fn acknowledged_store(&self) -> MutexGuard<'_, Option<String>> {
+        self.acknowledged_store
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn unacknowledged(&self) -> MutexGuard<'_, VecDeque<CursorText>> {
@@ -241,16 +275,43 @@ impl Events {
             cursor: event.cursor.clone(),
         };
         let is_current = self.settle(event);
-        match self.node.send(AcknowledgeStream { name, body }).await {
-            Ok(_) => Ok(true),
+        let request = AcknowledgeStream { name, body };
+        let result = if is_current {
+            self.node.acknowledge(request).await
+        } else {
+            self.node.send(request).await.map(|_| ())
+        };
+
+        match result {
+            Ok(()) => {
+                self.lost_acks.store(0, Ordering::Relaxed);
+                if is_current {
+                    *self.acknowledged_store() = Some(store_of(&event.cursor).to_owned());
+                }
+                Ok(true)
+            }
             // Status 409 means that the cursor is not from a current connection.
             Err(error) if error.is_transient() || error.status() == Some(409) => {
                 // Reconnecting for an event of an earlier connection would invalidate the events that were read since, and
                 // so on for ever. The node sends this one again anyway.
                 self.has_lost_ack.fetch_or(is_current, Ordering::Relaxed);
+
+                if is_current
+                    && self.lost_acks.fetch_add(1, Ordering::Relaxed) >= ROUTINE_LOST_ACKS_MAX
+                {
+                    tracing::warn!(
+                        %error,
+                        "acknowledgements keep failing; they must reach the same node as the stream"
+                    );
+                }
                 Ok(false)
             }
             Err(error) => Err(error),
         }
     }
+}
+
+/// Returns the ID of the store that has issued `cursor`. Each node has its own.
+fn store_of(cursor: &CursorText) -> &str {
+    cursor.0.split('.').next().unwrap_or_default()
 }

@@ -32,6 +32,8 @@ const EMPTY_CURSOR: &str = "p1.";
 const ON_CALL: &str = "on-call";
 /// Time after which processed events are saved and acknowledged without waiting for a checkpoint.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive checkpoints without `caught_up` that show that the node itself is behind.
+const WAITING_CHECKPOINTS_MIN: usize = 2;
 
 /// A kind of record that a [`Mirror`] can hold: [`AlertView`] or [`ContactView`].
 pub trait MirrorRecord: Serialize + DeserializeOwned + PartialEq {
@@ -112,6 +114,8 @@ pub struct Mirror<R = AlertView> {
     unconfirmed: BTreeSet<RecordId>,
     /// Whether an earlier process may have reported records that it did not save.
     may_have_unsaved: bool,
+    /// Number of checkpoints since the last event or the last one with `caught_up`.
+    waiting_checkpoints: usize,
 
     journal: Journal,
     /// The keys whose values differ from those in the file.
@@ -129,7 +133,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::File`] if the file exists and is unreadable, and [`Error::Usage`] if `filters` selects another
-    /// kind of record.
+    /// kind of record or has `name`, `text` or `grouped`.
     pub fn mirror(&self, path: impl Into<PathBuf>, filters: Filters) -> Result<Mirror, Error> {
         Mirror::open(self, path.into(), filters)
     }
@@ -174,6 +178,17 @@ impl<R: MirrorRecord> Mirror<R> {
             }
         }
 
+        for (key, _) in &filters.0 {
+            let problem = match key.as_str() {
+                "name" => "name is not a filter; use --name or `Mirror::named`".to_owned(),
+                "text" | "grouped" => format!(
+                    "a mirror cannot have the filter {key}, with which its copy would differ from the node's list; omit it"
+                ),
+                _ => continue,
+            };
+            return Err(Error::Usage(problem));
+        }
+
         let (journal, saved) =
             Journal::load(&path).map_err(|source| Error::File { path, source })?;
         let may_have_unsaved = saved.is_some();
@@ -190,6 +205,7 @@ impl<R: MirrorRecord> Mirror<R> {
             state: state.clone(),
             unconfirmed: BTreeSet::new(),
             may_have_unsaved,
+            waiting_checkpoints: 0,
             journal,
             unsaved: BTreeSet::new(),
             saved_state: state,
@@ -286,7 +302,16 @@ impl<R: MirrorRecord> Mirror<R> {
             self.events = None;
             self.save()?;
         }
-        result
+
+        match result {
+            Err(Error::Rejected(problem)) if problem.detail == r#"unknown parameter "reset""# => {
+                Err(Error::Unexpected {
+                    url: self.client.url().to_owned(),
+                    reason: "it is too old for a named mirror; upgrade it to 0.5.0 or later, or omit the name".to_owned(),
+                })
+            }
+            result => result,
+        }
     }
 
     /// Prepares the file for writing, and decides where the stream begins.
@@ -365,6 +390,7 @@ impl<R: MirrorRecord> Mirror<R> {
 
             let mut event = self.events().next_or_checkpoint().await?;
             let EventData::Checkpoint { caught_up, .. } = event.data else {
+                self.waiting_checkpoints = 0;
                 self.apply(&mut event, on_change);
                 self.state.cursor = Some(event.cursor.0.clone());
                 if Instant::now() >= self.save_at {
@@ -385,6 +411,17 @@ impl<R: MirrorRecord> Mirror<R> {
                 }
                 self.state.is_complete = true;
                 self.may_have_unsaved = false;
+                self.waiting_checkpoints = 0;
+            } else {
+                self.waiting_checkpoints += 1;
+            }
+
+            if self.waiting_checkpoints == WAITING_CHECKPOINTS_MIN {
+                let node = self.events().node().url();
+                tracing::warn!(
+                    node,
+                    "waiting for a node that is recovering its records or is not ready; run `vatra doctor` there"
+                );
             }
 
             // The node also sends a checkpoint as soon as it waits for an acknowledgement.

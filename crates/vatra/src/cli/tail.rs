@@ -163,10 +163,10 @@ impl Tail<'_> {
         };
 
         // After a failure, the next event or checkpoint tries again.
-        if let Err(error) = api.call(AcknowledgeStream {
+        if let Err(error) = wait(api.acknowledge(AcknowledgeStream {
             name: SubscriptionName(name.clone()),
             body,
-        }) {
+        })) {
             print::note(&format!(
                 "failed to save the cursor of subscription {name}: {error}"
             ));
@@ -202,7 +202,7 @@ impl Tail<'_> {
 
             // No acknowledgement reaches the node of this stream any more, so it would soon stop sending.
             if has_moved {
-                let reason = "the address now leads to another node";
+                let reason = "its acknowledgements must reach the same node, and do not";
                 return Ok(StreamEnd::Broken(reason.to_owned()));
             }
         }

@@ -68,6 +68,10 @@ pub(super) struct Handover {
     /// Whether a subscriber has acknowledged anything, in this generation or an earlier one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_acknowledged: bool,
+    /// The cursor that a subscriber has acknowledged last, or an empty text. It is kept only once the subscriber has asked
+    /// for a reset, which shows that it has a copy. Version 0.4.0 drops this member whenever it saves progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) copy_cursor: Option<String>,
 }
 
 /// The events that filters in the URL have hidden from connections whose acknowledgements cover them.
@@ -213,6 +217,7 @@ impl Bookmark {
             settled_expired_to: Some(expired_to),
             first_changes: std::mem::take(&mut self.handover.first_changes),
             is_acknowledged: self.handover.is_acknowledged,
+            copy_cursor: self.handover.copy_cursor.as_ref().map(|_| String::new()),
             ..Handover::default()
         };
     }

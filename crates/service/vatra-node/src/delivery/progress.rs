@@ -16,7 +16,7 @@ use vatra_sinks::{PagerReport, Report};
 use vatra_site::{
     CURSOR_BYTES_MAX, REPORT_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
-use vatra_stream::{Parked, PositionSet, SavedProgress, Start};
+use vatra_stream::{Cursor, Parked, PositionSet, SavedProgress, Start};
 
 use super::bookmark::{Bookmark, Handover, SharedHistory, State};
 use super::checkpoints::{SiblingStores, settle};
@@ -189,9 +189,11 @@ impl ProgressStore {
 impl ProgressWriter<kind::Subscriber> {
     /// Adds the positions `done` of this store to the progress, while the stream ends at `end`.
     ///
-    /// `hidden_by` has the fingerprints of the conditions that only the acknowledging connection has.
+    /// `cursor` is that of the acknowledged item. `hidden_by` has the fingerprints of the conditions that only the
+    /// acknowledging connection has.
     pub(super) fn acknowledge(
         &self,
+        cursor: Cursor,
         done: PositionSet,
         end: StreamPoint,
         hidden_by: &BTreeSet<u64>,
@@ -199,6 +201,9 @@ impl ProgressWriter<kind::Subscriber> {
         self.advance(Some(done), end, |known, _, bookmark| {
             bookmark.set_state(State::Subscriber);
             bookmark.handover.is_acknowledged = true;
+            if let Some(copy_cursor) = &mut bookmark.handover.copy_cursor {
+                *copy_cursor = Cursor::bare(cursor.store, cursor.position).to_string();
+            }
             bookmark.record_hidden(hidden_by, &Bookmark::of(known));
         })
     }

@@ -37,6 +37,8 @@ use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, source_name};
 const LINK_SILENCE_MS: u64 = 10_000;
 /// Time for which a node on a new disk waits for its site before it starts a subscription by itself, in milliseconds.
 const NEW_DISK_WAIT_MS: u64 = 30_000;
+/// Time after the loss of the site's state in which a new subscription may replace a lost one, in milliseconds.
+const REPLACEMENT_PERIOD_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The site's named subscriptions. Changes require a quorum, but listing and consuming do not.
 ///
@@ -415,12 +417,21 @@ impl Subscriptions {
         let place = &subscription.place;
         let has_failed_over = !self.progress.is_local(place) || self.is_foreign(presented);
 
-        let after_reset = reset_to.or_else(|| self.place_after_reset(place, presented));
-        let after_reset = after_reset.or_else(|| self.place_after_loss(&subscription, presented));
-        let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
         let mut bookmark = Bookmark::of(&subscription);
+        if reset_to.is_some() {
+            bookmark.handover.copy_cursor = Some(String::new());
+        }
+
+        let after_reset = reset_to
+            .or_else(|| self.place_after_reset(place, presented))
+            .or_else(|| self.place_after_loss(&subscription, presented))
+            .or_else(|| is_outdated_copy(&bookmark.handover, presented).then(|| self.void_place()));
+        let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
         if after_reset.is_some() {
             bookmark.handover.visits.clear();
+            if let Some(copy_cursor) = &mut bookmark.handover.copy_cursor {
+                copy_cursor.clear();
+            }
         }
 
         let replacement = match after_reset {
@@ -580,7 +591,7 @@ impl Subscriptions {
     ) -> Option<StreamPosition> {
         // Until a node on a new disk has found its group, it does not know whether a sibling has kept the state.
         self.context.site().group()?;
-        self.state_lost_at()?;
+        let lost_at = self.state_lost_at()?;
 
         // Every generation starts without acknowledgements, so the bookmark remembers those of earlier ones.
         if subscription.acknowledgements > 0 || Bookmark::of(subscription).handover.is_acknowledged
@@ -598,6 +609,11 @@ impl Subscriptions {
             }
             // This may be a new consumer, which wants no history. A reset costs it nothing if it gets that anyway.
             Start::Now => saved.done.count() == 0,
+            // New consumers send this too. Without an acknowledgement, the place has the time of its creation.
+            Start::Beginning => {
+                saved.done.count() == 0
+                    || subscription.place.at < lost_at.plus(REPLACEMENT_PERIOD_MS)
+            }
             _ => true,
         };
 
@@ -915,11 +931,24 @@ impl Subscriptions {
         if saved.is_none_or(|saved| saved.done != done) {
             let end = self.context.stream_point().await?;
             let writer = self.progress.writer::<kind::Subscriber>(name, generation);
-            writer.acknowledge(done, end, &hidden_by)?;
+            writer.acknowledge(cursor, done, end, &hidden_by)?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
     }
+}
+
+/// Returns whether the consumer's copy lacks acknowledged events, because it is from a backup or another copy has used the
+/// name. The progress cannot show that, because it also covers the filtered events after an acknowledged one.
+fn is_outdated_copy(handover: &Handover, presented: &Start) -> bool {
+    let Start::After(ResumePoint::Cursor(presented)) = presented else {
+        return false;
+    };
+
+    let text = handover.copy_cursor.as_deref().unwrap_or_default();
+    text.parse::<Cursor>().is_ok_and(|acknowledged| {
+        acknowledged.store == presented.store && acknowledged.position > presented.position
+    })
 }
 
 fn fingerprints(conditions: &[String]) -> BTreeSet<u64> {

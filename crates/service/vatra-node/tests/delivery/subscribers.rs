@@ -610,6 +610,51 @@ fn site_that_has_lost_its_disks_sends_no_needless_reset() {
 }
 
 #[test]
+fn subscription_from_now_gets_the_history_only_within_a_week_of_a_loss() {
+    for (days, is_reset) in [(6, true), (8, false)] {
+        in_paused_time(async {
+            let (mut federation, _) = lose_site(1).await;
+            advance(15).await;
+            federation.skip_days(days).await;
+            subscribe(&federation, &[]).await;
+
+            let node = federation.node(0);
+            assert_eq!(starts_with_reset(&node, Start::Beginning).await, is_reset);
+        });
+    }
+}
+
+#[test]
+fn only_a_copy_that_lacks_acknowledged_events_is_reset() {
+    for has_copy in [true, false] {
+        in_paused_time(async {
+            let federation = Federation::with_site_of(1).await;
+            subscribe(&federation, &[]).await;
+            let node = federation.node(0);
+            if has_copy {
+                let subscriptions = node.subscriptions();
+                let caller = admin();
+                let opened = subscriptions.open_with_reset(&caller, NAME.to_owned(), &[]);
+                opened.await.unwrap();
+            }
+
+            let mut starts = Vec::new();
+            let mut replica = Replica::default();
+            for _ in 0..2 {
+                publish(&node, 1, json!({})).await;
+                let read = consume(&node, &mut replica, usize::MAX).await;
+                let last = read.last().unwrap();
+                assert!(last.acknowledge(&node).await);
+                starts.push(Start::After(ResumePoint::Cursor(last.cursor)));
+            }
+
+            assert!(!starts_with_reset(&node, starts.remove(1)).await);
+            assert_eq!(starts_with_reset(&node, starts.remove(0)).await, has_copy);
+        });
+    }
+}
+
+#[test]
 fn loss_of_one_disk_does_not_reset_the_consumers_of_a_sibling() {
     in_paused_time(async {
         let mut federation = Federation::with_site_of(3).await;
