@@ -1,13 +1,17 @@
 //! Loading of trusted certificate authorities.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 
 use super::parse_certificates;
+
+/// How long one scan of the system's certificates is reused. A newly installed authority is trusted after this time.
+const SCAN_LIFETIME: Duration = Duration::from_secs(3);
 
 /// A set of trusted certificate authorities. Cloning is cheap.
 ///
@@ -22,12 +26,20 @@ impl Roots {
         Roots(Arc::new(RootCertStore::empty()))
     }
 
-    /// Reads the authorities that the operating system trusts. This blocks on file I/O.
+    /// Returns the authorities that the operating system trusts. This blocks on file I/O.
+    ///
+    /// A scan reads hundreds of files, and a site checks up to a hundred entries in a row, so the result is cached for a
+    /// few seconds.
     #[must_use]
     pub fn system() -> Roots {
-        let mut roots = Roots::empty();
-        roots.add_system();
-        roots
+        static CACHE: Mutex<ScanCache> = Mutex::new(ScanCache(None));
+
+        let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.get(Instant::now(), || {
+            let mut roots = Roots::empty();
+            roots.add(rustls_native_certs::load_native_certs().certs);
+            roots
+        })
     }
 
     /// Returns only the authorities in `pem`.
@@ -40,7 +52,8 @@ impl Roots {
 
     /// Adds the authorities that the operating system trusts. This blocks on file I/O.
     pub fn add_system(&mut self) {
-        self.add(rustls_native_certs::load_native_certs().certs);
+        let system = Roots::system();
+        Arc::make_mut(&mut self.0).extend(system.0.roots.iter().cloned());
     }
 
     /// Adds the authorities in a PEM file, and returns their number.
@@ -65,5 +78,41 @@ impl Roots {
     fn add(&mut self, certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> usize {
         let (added, _skipped) = Arc::make_mut(&mut self.0).add_parsable_certificates(certificates);
         added
+    }
+}
+
+/// The result of the latest scan of the system's certificates, and its time.
+struct ScanCache(Option<(Instant, Roots)>);
+
+impl ScanCache {
+    /// Returns the cached result, or that of `scan` if there is none or it has expired.
+    fn get(&mut self, now: Instant, scan: impl FnOnce() -> Roots) -> Roots {
+        if let Some((scanned_at, roots)) = &self.0
+            && now.duration_since(*scanned_at) < SCAN_LIFETIME
+        {
+            return roots.clone();
+        }
+
+        let roots = scan();
+        self.0 = Some((now, roots.clone()));
+        roots
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_is_reused_until_it_expires() {
+        let mut cache = ScanCache(None);
+        let start = Instant::now();
+        let first = cache.get(start, Roots::empty);
+
+        let reused = cache.get(start + SCAN_LIFETIME / 2, Roots::empty);
+        assert!(Arc::ptr_eq(&first.0, &reused.0));
+
+        let renewed = cache.get(start + SCAN_LIFETIME, Roots::empty);
+        assert!(!Arc::ptr_eq(&first.0, &renewed.0));
     }
 }
