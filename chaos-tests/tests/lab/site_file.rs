@@ -191,6 +191,7 @@ fn file_is_applied_once_and_exported_without_its_secrets() -> anyhow::Result<()>
     template: differs (not shown)
     url: differs (not shown)
 ~ source list
+    format: \"list\" -> (not set, so it is detected again)
     secret: differs (not shown)
     url: differs (not shown)
     applying reads the source again from its start
@@ -211,6 +212,24 @@ fn file_is_applied_once_and_exported_without_its_secrets() -> anyhow::Result<()>
     ] {
         assert!(!output.contains("m73197"), "{output}");
     }
+    Ok(())
+}
+
+#[test]
+fn export_leaves_out_an_officer_who_has_left() -> anyhow::Result<()> {
+    let declared = DeclaredSite::start()?;
+    declared.run("apply FILE", &declared.text, 0)?;
+    let contacts = declared.site.client(0).read("/api/v1/contacts")?;
+    let id = text(&contacts["items"][0], "id");
+    declared.site.run(0, &format!("contact remove {id}"))?;
+
+    let export = declared.run("export", "", 3)?;
+    let omission = "recipient Olena is left out";
+    assert!(export.stdout.contains(omission) && export.stderr.contains(omission));
+    assert_eq!(
+        declared.run("diff FILE", &export.stdout, 1)?.stdout,
+        "~ sink pager\n    attention.recipients.Olena: differs (not shown)\n"
+    );
     Ok(())
 }
 
@@ -241,14 +260,18 @@ fn one_invalid_entry_prevents_all_writes() -> anyhow::Result<()> {
 #[test]
 fn prune_comes_last_and_only_after_a_success() -> anyhow::Result<()> {
     let declared = DeclaredSite::start()?;
-    declared.run("apply FILE", &declared.text, 0)?;
+
+    // The list stays unavailable, because its alert would put the other entries behind.
+    let server = http::serve(Ipv4Addr::LOCALHOST, |_| Some(Response::new(404, "")))?;
+    declared.set_secret("list.url", &format!("http://{server}/list"))?;
+    let text = declared.text.replace("since =", "format = 'list'\nsince =");
+    declared.run("apply FILE", &text, 0)?;
     let all = declared.names()?;
 
     let other = "[subscription.other]\ntoken = 'siem'\n";
     declared.run("apply FILE --prune", "# Nothing\n", 2)?;
 
     // Only a download shows that the format of this document is unknown.
-    let server = http::serve(Ipv4Addr::LOCALHOST, |_| Some(Response::new(404, "")))?;
     let url = format!("http://{server}/{MARKER}");
     let failing = format!("{other}[source.bad]\nkind = 'document'\ntlp = 'green'\nurl = '{url}'");
     declared.run("apply FILE --prune", &failing, 3)?;

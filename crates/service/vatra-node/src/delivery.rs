@@ -22,6 +22,7 @@ mod sink_changes;
 mod subscriptions;
 mod test_pages;
 mod turn;
+mod undelivered;
 mod visits;
 
 use std::sync::Arc;

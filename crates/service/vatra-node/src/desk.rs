@@ -26,6 +26,7 @@ use std::sync::Arc;
 use self::attention::Hold;
 pub use self::attention::Selection;
 pub use self::claims::ClaimRequest;
+pub(crate) use self::contacts::find as find_contacts;
 use self::index::DeskIndex;
 pub use self::roster::Roster;
 pub(crate) use self::roster::own_contacts;

@@ -5,7 +5,6 @@ mod declaration;
 mod export;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Subcommand;
@@ -19,10 +18,6 @@ use super::api::Api;
 use super::exit::Exit;
 use super::print::{self, Printer};
 use super::target::Target;
-
-/// Time for which the node may take to respond. It loads the system's root certificates for each entry that it checks, so
-/// a hundred entries on an overloaded host can exceed the usual timeout.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const NO_QUORUM: &str =
     "this node cannot reach a majority of its site, so it may not know the latest changes";
@@ -76,10 +71,7 @@ fn diff(file: &Path, target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     let Some(declaration) = read(file) else {
         return Ok(Exit::Usage);
     };
-    let diff = compare(
-        &declaration,
-        &target.connect_with_timeout(RESPONSE_TIMEOUT)?,
-    )?;
+    let diff = compare(&declaration, &target.connect()?)?;
     if !diff.has_quorum {
         print::warning(NO_QUORUM);
     }
@@ -191,6 +183,12 @@ fn describe_field(difference: &FieldDiff) -> String {
     let field = &difference.field;
     match (&difference.stored, &difference.declared) {
         (None, None) => format!("{field}: differs (not shown)"),
+        (stored, None) if field == "format" => {
+            format!(
+                "{field}: {} -> (not set, so it is detected again)",
+                show(stored)
+            )
+        }
         (stored, declared) => format!("{field}: {} -> {}", show(stored), show(declared)),
     }
 }

@@ -3,19 +3,21 @@
 //! Only a node can decrypt the stored settings, so it compares them, and no secret leaves it. Nothing here changes an
 //! entry, or contacts a receiver or a source.
 
+mod roster;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{
-    EntryDiff, EntryState, ExportedEntry, Problem, ServiceError, ServiceErrorKind, SiteDeclaration,
-    SiteDiff, SiteEntryKind, SiteExport, SourceConfig, SourceKind, SourceName, SubscriptionName,
-    SubscriptionRequest,
+    EntryDiff, EntryState, ExportedEntry, FieldDiff, Problem, ServiceError, ServiceErrorKind,
+    SiteDeclaration, SiteDiff, SiteEntryKind, SiteExport, SourceConfig, SourceName,
+    SubscriptionName, SubscriptionRequest,
 };
 use vatra_config::site_file::{DeclaredEntry, DeclaredSite};
-use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::errors::shutdown_error;
 use vatra_site::{Command, SUBSCRIPTIONS_MAX, Subscription};
 
+use self::roster::Roster;
 use super::Admin;
 use crate::delivery::{Fields, check_request};
 use crate::sink_trust::{Connector, Kind, Settings, UNREADABLE, source_key, source_name};
@@ -23,6 +25,7 @@ use crate::sink_trust::{Connector, Kind, Settings, UNREADABLE, source_key, sourc
 /// The entries of the site as one caller may know them.
 struct StoredSite {
     has_quorum: bool,
+    roster: Roster,
     /// The entries by their key in the site's state.
     entries: BTreeMap<String, StoredEntry>,
 }
@@ -30,6 +33,7 @@ struct StoredSite {
 struct StoredEntry {
     kind: SiteEntryKind,
     name: String,
+    known: Subscription,
     is_pager: bool,
     is_created_by_client: bool,
     paused: Option<String>,
@@ -61,7 +65,7 @@ impl Admin {
                 settings: entry
                     .fields
                     .as_ref()
-                    .map(Fields::redacted)
+                    .map(|fields| site.roster.export(fields))
                     .unwrap_or_default(),
                 paused: entry.paused,
                 needs_approval: entry.needs_approval,
@@ -98,14 +102,22 @@ impl Admin {
             requests.push((source_key(&name), Request::Source(Box::new(config))));
         }
 
-        let keys = requests.iter().map(|(key, _)| key.clone()).collect();
-        let mut site = self.stored_site(caller, keys).await?;
+        let keys = BTreeSet::from_iter(requests.iter().map(|(key, _)| key.clone()));
+        let mut site = self.stored_site(caller, keys.clone()).await?;
         let mut free_places = SUBSCRIPTIONS_MAX.saturating_sub(site.entries.len());
 
         let mut items = Vec::new();
         for (key, request) in requests {
             let stored = site.entries.remove(&key);
+            let renaming = site.renaming_error(&request, &keys);
             let mut item = self.diff_entry(caller, &key, request, stored).await?;
+
+            if item.state == EntryState::Absent
+                && let Some(error) = renaming
+            {
+                item.state = EntryState::Invalid;
+                item.problem = Some(error.into());
+            }
 
             // Entries are removed last, so those that a prune would remove still take their places.
             if item.state == EntryState::Absent {
@@ -119,9 +131,13 @@ impl Admin {
         }
 
         let keeps_pager = items.iter().any(will_page);
-        for entry in site.entries.into_values() {
+        for (key, entry) in site.entries {
             if !entry.is_created_by_client {
-                items.push(undeclared(entry, keeps_pager));
+                let backlog = self
+                    .delivery
+                    .describe_backlog(&self.context, &self.catalog, &key, &entry.known)
+                    .await?;
+                items.push(undeclared(entry, keeps_pager, backlog));
             }
         }
 
@@ -190,6 +206,12 @@ impl Admin {
         match (self.normalise(caller, key, request).await, stored) {
             (Ok(declared), Some(stored)) => {
                 item.fields = stored.differences(&declared);
+
+                // An omitted format is no reason to replace a source. If there is one, the write detects the format again.
+                if item.fields.iter().all(is_omitted_format) {
+                    item.fields.clear();
+                }
+
                 let is_same = item.fields.is_empty() && !item.created_by_client;
                 item.state = if is_same {
                     EntryState::Same
@@ -241,9 +263,6 @@ impl Admin {
             Request::Source(mut config) => {
                 let name = source_name(key).unwrap_or(key);
                 self.sources.prepare(caller, name, &mut config).await?;
-                if config.kind == SourceKind::Document && config.format.is_none() {
-                    config.format = self.sources.stored_format(key);
-                }
 
                 let fields = Fields::from(&*config);
                 let connector = Connector::Source(config);
@@ -272,17 +291,17 @@ impl Admin {
             }
         }
 
-        let contacts = self.desk.read_contacts(caller, None).await?;
-        let visible = contacts.iter().map(|contact| contact.id).collect();
+        let roster = Roster::read(&self.desk, caller).await?;
 
         let mut entries = BTreeMap::new();
         for (key, known) in site.read(|state| state.subscriptions.clone()) {
-            let entry = self.stored_entry(caller, &key, &known, &visible);
+            let entry = self.stored_entry(caller, &key, &known, &roster);
             entries.insert(key, entry);
         }
 
         Ok(StoredSite {
             has_quorum,
+            roster,
             entries,
         })
     }
@@ -292,7 +311,7 @@ impl Admin {
         caller: &Caller,
         key: &str,
         known: &Subscription,
-        visible_contacts: &BTreeSet<RecordId>,
+        roster: &Roster,
     ) -> StoredEntry {
         let connectors = &self.delivery.connectors;
         let inspection = connectors.inspect(key, known);
@@ -300,11 +319,10 @@ impl Admin {
         let fields = connectors
             .check_may_change(caller, key, known)
             .and_then(|()| {
-                let Some(mut fields) = connectors.fields(key, known) else {
+                let Some(fields) = connectors.fields(key, known) else {
                     return Err(unreadable_error(inspection.obstacle.as_deref()));
                 };
-                fields.hide_recipients(visible_contacts);
-                Ok(fields)
+                roster.disclose(fields)
             });
 
         let is_untrusted = inspection.opened.is_some() && inspection.trusted().is_none();
@@ -313,6 +331,7 @@ impl Admin {
         StoredEntry {
             kind: entry_kind(inspection.kind),
             name: source_name(key).unwrap_or(key).to_owned(),
+            known: known.clone(),
             is_pager: inspection.kind == Kind::Pager,
             is_created_by_client: known.client.is_some(),
             needs_approval: hold.is_some(),
@@ -320,6 +339,44 @@ impl Admin {
             fields,
         }
     }
+}
+
+impl StoredSite {
+    /// Returns an error if `request` would replace a source whose key is not `declared`, without taking over its alerts.
+    ///
+    /// An alert belongs to its source by name, so the alerts of a renamed source would no longer be updated.
+    fn renaming_error(
+        &self,
+        request: &Request,
+        declared: &BTreeSet<String>,
+    ) -> Option<ServiceError> {
+        let fields = match request {
+            Request::Source(config) if !config.take_over => Fields::from(&**config),
+            _ => return None,
+        };
+
+        let (_, old) = self.entries.iter().find(|(key, entry)| {
+            let stored = entry.fields.as_ref();
+            entry.kind == SiteEntryKind::Source
+                && !declared.contains(*key)
+                && stored.is_ok_and(|it| it.has_same_origin(&fields))
+        })?;
+
+        let name = &old.name;
+        let detail = format!(
+            "url is that of source {name}, which the file lacks, and whose alerts would no longer be updated"
+        );
+        let remedy = format!(
+            "keep the name {name}, or set take_over = true; for a list or table, declare both sources instead, and follow \
+             \"Renew a list\" in docs/integrations/sources.md"
+        );
+        let error = ServiceError::new(ServiceErrorKind::Invalid, detail);
+        Some(error.with_field("url").with_remedy(remedy))
+    }
+}
+
+fn is_omitted_format(difference: &FieldDiff) -> bool {
+    difference.field == "format" && difference.declared.is_none()
 }
 
 fn entry_kind(kind: Kind) -> SiteEntryKind {
@@ -350,13 +407,25 @@ fn will_page(item: &EntryDiff) -> bool {
 }
 
 /// Describes a stored entry that is not declared. `keeps_pager` states whether a declared pager will run.
-fn undeclared(entry: StoredEntry, keeps_pager: bool) -> EntryDiff {
+fn undeclared(entry: StoredEntry, keeps_pager: bool, backlog: Option<String>) -> EntryDiff {
     let mut problem = entry.fields.err();
     if problem.is_none() && entry.is_pager && !keeps_pager {
         let detail = "without it, the site would have no running pager";
         let remedy = format!(
             "declare a pager, or remove this one with `vatra sink remove {}`",
             entry.name
+        );
+        problem = Some(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy));
+    }
+
+    // An entry under a new name starts with the next event, so nobody would deliver these.
+    if problem.is_none()
+        && let Some(backlog) = backlog
+    {
+        let (kind, name) = (entry.kind, &entry.name);
+        let detail = format!("it {backlog}, and a removal would discard what it has not delivered");
+        let remedy = format!(
+            "prune it when it has caught up, or accept the loss with `vatra {kind} remove {name}`"
         );
         problem = Some(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy));
     }

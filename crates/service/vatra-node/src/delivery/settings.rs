@@ -2,7 +2,7 @@
 //!
 //! Both work on the JSON of a request, so a new setting needs no code here. It is secret until it is listed as public.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use vatra_api_types::{FieldDiff, SourceConfig, SubscriptionRequest};
@@ -90,20 +90,35 @@ impl Fields {
         redact_table("", &self.0)
     }
 
+    /// Returns the name of each recipient of a pager that is a contact, by the contact's ID.
+    pub(crate) fn contacts(&self) -> BTreeMap<RecordId, String> {
+        let contacts = self.0["attention"]["contacts"].as_object();
+        let entries = contacts.into_iter().flatten();
+        entries
+            .filter_map(|(id, name)| Some((id.parse().ok()?, name.as_str()?.to_owned())))
+            .collect()
+    }
+
+    /// Returns whether both are sources that read the same document.
+    pub(crate) fn has_same_origin(&self, other: &Fields) -> bool {
+        self.0["url"] == other.0["url"] && self.0["sheet"] == other.0["sheet"]
+    }
+
     /// Replaces the names of the recipients whose contacts are not `visible`. A contact can have a stricter label than
     /// its pager.
     pub(crate) fn hide_recipients(&mut self, visible: &BTreeSet<RecordId>) {
-        let contacts = self.0["attention"]["contacts"].as_object().cloned();
-        let Some(Value::Object(recipients)) = self.0.pointer_mut("/attention/recipients") else {
-            return;
-        };
+        let mut hidden = self.contacts();
+        hidden.retain(|id, _| !visible.contains(id));
 
-        let is_visible = |id: &str| id.parse().is_ok_and(|id| visible.contains(&id));
-        let hidden = contacts.iter().flatten().filter(|(id, _)| !is_visible(id));
-        for (number, (_, name)) in (1..).zip(hidden) {
-            if let Some(address) = name.as_str().and_then(|name| recipients.remove(name)) {
-                recipients.insert(format!("(hidden contact {number})"), address);
+        for (number, (id, name)) in (1..).zip(hidden) {
+            let placeholder = format!("(hidden contact {number})");
+            let attention = &mut self.0["attention"];
+            if let Some(recipients) = attention["recipients"].as_object_mut()
+                && let Some(address) = recipients.remove(&name)
+            {
+                recipients.insert(placeholder.clone(), address);
             }
+            attention["contacts"][id.to_string()] = placeholder.into();
         }
     }
 
@@ -163,6 +178,14 @@ fn is_same(stored: &Value, declared: &Value) -> bool {
             if one.contains('\n') || other.contains('\n') =>
         {
             one.trim().lines().eq(other.trim().lines())
+        }
+        // A site file trims each item of a list, but `vatra sink add` keeps the end of a header line.
+        (Value::Array(ones), Value::Array(others)) if ones.len() == others.len() => {
+            let mut pairs = ones.iter().zip(others);
+            pairs.all(|pair| match pair {
+                (Value::String(one), Value::String(other)) => one.trim() == other.trim(),
+                (one, other) => one == other,
+            })
         }
         _ => stored == declared || (is_unset(stored) && is_unset(declared)),
     }

@@ -198,7 +198,7 @@ pub(super) fn load(
 }
 
 /// Returns the active contacts whose ID, name or e-mail address is `text`, ignoring case.
-fn find(contacts: &[Arc<ContactView>], text: &str) -> Vec<RecordId> {
+pub(crate) fn find(contacts: &[Arc<ContactView>], text: &str) -> Vec<RecordId> {
     let id = text.parse::<RecordId>().ok();
     let text = text.to_lowercase();
 

@@ -6,17 +6,20 @@ use serde_json::{Value, json};
 use vatra_api_types::EntryState::{
     self, Absent, Differs, Invalid, NotComparable, Same, Undeclared,
 };
-use vatra_api_types::{EntryDiff, Role, SiteDiff};
+use vatra_api_types::{EntryDiff, IfMatch, Role, SiteDeclaration, SiteDiff};
 use vatra_config::layout::SEALING_DIR;
 use vatra_node::delivery::SubscriptionAction;
 use vatra_runtime::caller::Caller;
+use vatra_schema::draft::ContactPatch;
 use vatra_schema::enums::Tlp;
 use vatra_stream::Start;
 
+use crate::calls::add_contact;
 use crate::federation::{Federation, admin};
+use crate::sources::alone_in_paused_time;
 use crate::{advance, in_paused_time};
 
-/// Returns the request for a webhook. Nothing is published in these tests, so it never connects.
+/// Returns the request for a webhook. Nothing is published while one runs, so it never connects.
 fn webhook(tlp: &str) -> Value {
     let sink =
         json!({"kind": "webhook", "url": "http://127.0.0.1:1/", "allow_private": true, "tlp": tlp});
@@ -86,6 +89,123 @@ fn prune_spares_clients_the_last_pager_and_higher_labels() {
         let paused = diff(&federation, &green_admin(), declared).await;
         assert_eq!(states(&paused)[2], ("pager", Undeclared, true));
         assert_eq!(paused.items[0].paused.as_deref(), Some("by admin"));
+    });
+}
+
+#[test]
+fn prune_spares_an_entry_that_is_behind_on_every_node() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(3).await;
+        advance(10).await;
+        federation.subscribe("old", webhook("green")).await;
+        let (node, caller) = (federation.node(0), admin());
+        let subscriptions = node.subscriptions();
+        let paused = subscriptions.control(&caller, "old".to_owned(), SubscriptionAction::Pause);
+        paused.await.unwrap();
+
+        federation.publish(2, json!({})).await;
+        advance(5).await;
+        federation
+            .subscribe("recent", json!({"token": "admin"}))
+            .await;
+        advance(5).await;
+
+        for node in (0..3).map(|index| federation.node(index)) {
+            let diff = node
+                .admin()
+                .diff_site(&caller, SiteDeclaration::default())
+                .await
+                .unwrap();
+            let expected = [("old", Undeclared, true), ("recent", Undeclared, false)];
+            assert_eq!(states(&diff), expected);
+
+            let problem = json!(diff.items[0].problem).to_string();
+            assert!(problem.contains("behind by 2 changes"), "{problem}");
+            assert!(problem.contains("`vatra sink remove old`"), "{problem}");
+        }
+    });
+}
+
+#[test]
+fn source_is_renamed_or_changes_its_format_only_visibly() {
+    alone_in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let (node, caller) = (federation.node(0), admin());
+        let source = json!({"kind": "document", "url": "http://127.0.0.1:1/", "tlp": "green"});
+        let with = |field: &str, value: Value| {
+            let mut changed = source.clone();
+            changed[field] = value;
+            changed
+        };
+        let request = json!({"source": with("format", json!("list"))});
+        let request = serde_json::from_value(request).unwrap();
+        node.sources()
+            .put(&caller, "old".to_owned(), request)
+            .await
+            .unwrap();
+
+        let diff = async |sources: Value| {
+            let declaration = serde_json::from_value(json!({"sources": sources})).unwrap();
+            node.admin().diff_site(&caller, declaration).await.unwrap()
+        };
+        let moved = with("url", json!("http://127.0.0.1:1/other"));
+        for (sources, expected) in [
+            (json!({"new": source}), [Invalid, Undeclared]),
+            (
+                json!({"new": with("take_over", json!(true))}),
+                [Absent, Undeclared],
+            ),
+            (json!({"new": moved}), [Absent, Undeclared]),
+            (json!({"new": source, "old": source}), [Absent, Same]),
+        ] {
+            let items = diff(sources).await.items;
+            assert_eq!(Vec::from_iter(items.iter().map(|it| it.state)), expected);
+        }
+
+        let changed = diff(json!({"old": moved})).await;
+        let fields = changed.items[0].fields.iter().map(|it| &*it.field);
+        assert_eq!(Vec::from_iter(fields), ["format", "url"]);
+    });
+}
+
+#[test]
+fn recipient_who_is_hidden_renamed_or_gone_does_not_make_a_pager_invalid() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let (node, caller) = (federation.node(0), admin());
+        let id = add_contact(
+            &node,
+            &json!({"name": "Olena", "tlp": "amber", "audience": ["UA"]}),
+        )
+        .await;
+        let mut request = pager();
+        request["sink"]["attention"]["recipients"] = json!({"Olena": "a"});
+        federation.subscribe("pager", request.clone()).await;
+
+        let hidden = diff(&federation, &green_admin(), json!({"pager": request})).await;
+        assert_eq!(states(&hidden), [("pager", NotComparable, true)]);
+
+        let export = async |caller: &Caller| {
+            let export = node.admin().export_site(caller).await.unwrap();
+            json!(export.items[0].settings)
+        };
+        let patch = ContactPatch::from_json(br#"{"name": "Olena K."}"#).unwrap();
+        let renamed = node
+            .desk()
+            .update_contact(&caller, id, patch, IfMatch::default());
+        renamed.await.unwrap();
+        let recipients = export(&caller).await["attention"]["recipients"].take();
+        assert_eq!(recipients, json!({id.to_string(): null}));
+
+        let left =
+            node.desk()
+                .update_contact(&caller, id, ContactPatch::left(), IfMatch::default());
+        left.await.unwrap();
+        for (caller, name) in [(admin(), "Olena"), (green_admin(), "(hidden contact 1)")] {
+            let settings = export(&caller).await;
+            assert_eq!(settings["attention"]["recipients"], json!({}));
+            assert_eq!(settings["departed_recipients"], json!([name]));
+        }
     });
 }
 

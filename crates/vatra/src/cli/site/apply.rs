@@ -12,7 +12,7 @@ use vatra_api_types::{
 };
 use vatra_client::Error;
 
-use super::{RESPONSE_TIMEOUT, compare, describe_field, pause, read, report_invalid, with_remedy};
+use super::{compare, describe_field, pause, read, report_invalid, with_remedy};
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
@@ -22,7 +22,7 @@ use crate::cli::target::Target;
 pub(crate) struct ApplyArgs {
     /// The site file.
     file: PathBuf,
-    /// Also remove the entries that the file does not declare, except the last pager and the subscriptions of clients.
+    /// Also remove the entries that the file does not declare, except the last pager, those that are behind, and the subscriptions of clients.
     #[arg(long)]
     prune: bool,
     /// Also replace the declared sinks and sources that are paused after a restore or revocation, which resumes them.
@@ -72,7 +72,7 @@ pub(super) fn run(args: &ApplyArgs, target: &Target, out: &mut Printer) -> anyho
         ));
     }
 
-    let api = target.connect_with_timeout(RESPONSE_TIMEOUT)?;
+    let api = target.connect()?;
     let mut diff = compare(&declaration, &api)?;
     ensure!(
         diff.has_quorum,

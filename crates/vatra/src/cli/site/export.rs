@@ -15,6 +15,9 @@ const HEADER: &str = "\
 # The sinks, sources and subscriptions of a Vatra site. Put each secret into the file that is named here, keep those
 # files out of version control, and check them with `vatra site diff`.";
 
+/// The member of a pager's settings in which the node names the recipients that it has left out.
+const DEPARTED: &str = "departed_recipients";
+
 pub(super) fn run(api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let export = api.call(ExportSite {}).map_err(explain_missing_route)?;
     if out.is_json() {
@@ -34,8 +37,22 @@ pub(super) fn run(api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
             print::warning(&format!("{kind} {name} was not exported: {reason}"));
             exit = Exit::Partial;
         }
+        for omission in omissions(entry) {
+            let (kind, name) = (entry.kind, &entry.name);
+            print::warning(&print::sanitize(&format!("{kind} {name}: {omission}")));
+            exit = Exit::Partial;
+        }
     }
     Ok(exit)
+}
+
+/// Describes each recipient of `entry` that a site file cannot have.
+fn omissions(entry: &ExportedEntry) -> Vec<String> {
+    let departed = entry.settings.get(DEPARTED).and_then(Value::as_array);
+    let names = departed.into_iter().flatten().filter_map(Value::as_str);
+    names
+        .map(|name| format!("recipient {name} is left out, because it is not an active contact"))
+        .collect()
 }
 
 fn render(entries: &[ExportedEntry]) -> String {
@@ -58,7 +75,13 @@ fn render(entries: &[ExportedEntry]) -> String {
         if let Some(pause) = pause(entry.paused.as_deref(), entry.needs_approval) {
             writer.comment(&pause);
         }
-        writer.table(&format!("{kind}.{}", key(name)), name, &entry.settings);
+        for omission in omissions(entry) {
+            writer.comment(&omission);
+        }
+
+        let mut settings = entry.settings.clone();
+        settings.remove(DEPARTED);
+        writer.table(&format!("{kind}.{}", key(name)), name, &settings);
     }
 
     writer.lines.join("\n") + "\n"

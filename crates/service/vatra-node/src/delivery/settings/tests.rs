@@ -149,6 +149,15 @@ fn line_endings_of_a_text_are_not_a_difference() {
 }
 
 #[test]
+fn white_space_around_an_item_is_not_a_difference() {
+    let with = |headers: &[&str]| Fields(json!({"headers": headers}));
+    let stored = with(&["A: 1 ", "B: 2"]);
+    assert_eq!(stored.differences(&with(&["A: 1", "B: 2"])), []);
+    assert_eq!(stored.differences(&with(&["A: 1", "B: 3"])).len(), 1);
+    assert_eq!(stored.differences(&with(&["A: 1"])).len(), 1);
+}
+
+#[test]
 fn recipient_is_named_only_to_those_who_see_the_contact() {
     let [seen, unseen] = [1, 2].map(|byte| RecordId([byte; 16]));
     let mut fields = Fields(json!({"attention": {
