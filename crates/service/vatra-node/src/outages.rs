@@ -66,6 +66,7 @@ pub struct Outages {
     recorder: Mutex<Recorder>,
     /// Locked during a save, so that lines reach the file in order.
     files: Mutex<Files>,
+    save_error: Mutex<Option<String>>,
 }
 
 impl Outages {
@@ -84,6 +85,7 @@ impl Outages {
             exchange,
             recorder: Mutex::new(recorder),
             files: Mutex::new(files),
+            save_error: Mutex::default(),
         }
     }
 
@@ -177,6 +179,11 @@ impl Outages {
         recorder.observe(&sample);
     }
 
+    /// Returns the reason why the record is not being saved, once a retry has failed too.
+    pub(crate) fn save_error(&self) -> Option<String> {
+        self.save_error.lock().clone()
+    }
+
     /// Sets `unreachable_since` of the unreachable `members`.
     pub(crate) fn with_unreachable_since(
         &self,
@@ -268,6 +275,9 @@ impl Outages {
             {
                 tracing::warn!(%error, "failed to save the record of outages; retrying");
             }
+
+            let lasting = result.as_ref().err().filter(|_| has_failed);
+            *self.save_error.lock() = lasting.map(ToString::to_string);
 
             has_failed = result.is_err();
             sleep(if has_failed {

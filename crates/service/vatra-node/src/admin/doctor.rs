@@ -402,6 +402,7 @@ impl Admin {
             rejected: metrics.core.rejection_counts(),
             version_refusal: self.context.links().version_refusal(),
             audit: self.context.audit().health(),
+            outages_error: self.outages.save_error(),
             shed: metrics.shed.get(),
             throttled: metrics.throttled.get(),
             newer: metrics.core.projector.newer.get(),

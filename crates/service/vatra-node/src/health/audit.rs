@@ -1,11 +1,12 @@
-//! Diagnostic rules for the audit log.
+//! Diagnostic rules for the audit log and the record of outages.
 
 use std::path::Path;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_config::layout::OUTAGES_FILE;
 use vatra_runtime::audit::AuditHealth;
 
-use super::{Code, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
     if let Some(error) = &audit.error {
@@ -36,4 +37,21 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
         );
         findings.add(finding(Note, Code::AuditLarge, message, remedy));
     }
+}
+
+/// Reports the `error` that keeps the record of outages from being saved.
+pub(super) fn check_outages(error: Option<&str>, dir: &Path, findings: &mut Findings) {
+    let Some(error) = error else {
+        return;
+    };
+
+    let message = format!(
+        "{OUTAGES_FILE} cannot be written: {error}; a restart loses the outages that this node has recorded since"
+    );
+    let file = dir.join(OUTAGES_FILE);
+    let remedy = format!(
+        "make sure that the node can read and write {}",
+        file.display()
+    );
+    findings.add(finding(Warning, Code::AuditFailed, message, remedy).about(OUTAGES_FILE));
 }

@@ -301,6 +301,8 @@ pub(crate) struct TrafficCounters {
     pub panics: u64,
     /// State of the audit log.
     pub audit: vatra_runtime::audit::AuditHealth,
+    /// The reason why the record of outages cannot be saved.
+    pub outages_error: Option<String>,
 }
 
 /// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes. The search

@@ -309,6 +309,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
     }
 
     super::audit::check(&traffic.audit, &facts.paths.dir, findings);
+    super::audit::check_outages(traffic.outages_error.as_deref(), &facts.paths.dir, findings);
     if traffic.commits_failed > 0 {
         let message = format!(
             "{} commits have failed since the node started; none of them was acknowledged",

@@ -10,7 +10,7 @@ use vatra_config::layout::{ALIVE_FILE, OUTAGES_FILE};
 use vatra_protocol::WallMs;
 use vatra_store::replace_file;
 
-use super::record::{Line, Record};
+use super::record::{Line, Record, RunMark};
 use super::recorder::{Recorder, Update};
 
 /// Whether a save waits for the disk.
@@ -46,13 +46,24 @@ impl Files {
             Vec::new()
         });
 
-        let (record, corrupt_count) = Record::parse(&bytes);
+        let (mut record, corrupt_count) = Record::parse(&bytes);
         if corrupt_count > 0 {
             tracing::warn!(%file, corrupt_count, "skipped corrupt lines; the time around them is reported as unknown");
         }
 
-        let alive = fs::read_to_string(&files.alive).unwrap_or_default();
-        (files, Recorder::resume(record, WallMs::parse(alive.trim())))
+        let alive = fs::read_to_string(&files.alive).ok();
+        if alive.as_deref() == Some("")
+            && let Some(mark) = record.run()
+        {
+            // A later process has run without saving, so the node did not stay down after this mark.
+            record.apply(Line::Run(RunMark {
+                is_stopped: false,
+                ..mark
+            }));
+        }
+
+        let alive = alive.and_then(|text| WallMs::parse(text.trim()));
+        (files, Recorder::resume(record, alive))
     }
 
     /// Writes what `recorder` has not saved. Its lock is not held while the disk works.
@@ -62,15 +73,21 @@ impl Files {
         durability: Durability,
     ) -> io::Result<()> {
         if self.is_unreadable {
-            return Ok(());
+            self.clear_alive();
+            return Err(io::Error::other(
+                "it was unreadable at the start, so the node needs a restart",
+            ));
         }
 
         let (update, alive) = {
             let mut recorder = recorder.lock();
             (recorder.take_update(), recorder.alive())
         };
-        self.write_record(&update, durability)
-            .inspect_err(|_| recorder.lock().forget_file())?;
+        if let Err(error) = self.write_record(&update, durability) {
+            recorder.lock().forget_file();
+            self.clear_alive();
+            return Err(error);
+        }
 
         // After a crash, the recorded states last until this time, so it must never be ahead of them.
         alive.map_or(Ok(()), |at| self.write_alive(at, durability))
@@ -85,6 +102,12 @@ impl Files {
                 write(file, &encode(lines)?, durability)
             }
         }
+    }
+
+    /// Empties `alive`, so that the next start reports the unsaved time as unknown, and not as downtime.
+    fn clear_alive(&self) {
+        // This needs no free space. If it fails too, the caller's error already names the disk.
+        let _ = File::options().write(true).truncate(true).open(&self.alive);
     }
 
     /// Overwrites the time in place. All times have one length, and fit into one sector.

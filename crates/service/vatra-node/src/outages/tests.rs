@@ -720,7 +720,7 @@ fn file_is_complete_again_after_a_failed_write_and_never_replaced_if_unreadable(
     let (files, recorder) = Files::open(dir.path());
     files
         .save(&Mutex::new(recorder), Durability::Synced)
-        .unwrap();
+        .unwrap_err();
     assert!(path.is_symlink());
 }
 

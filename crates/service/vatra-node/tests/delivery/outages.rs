@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 use vatra_api_types::{
-    AlertDirection, Availability, Outage, OutageCause, OutageReport, OutageScope, Role,
+    AlertDirection, Availability, FindingCode, Outage, OutageCause, OutageReport, OutageScope, Role,
 };
 use vatra_config::layout::{ALIVE_FILE, FENCE_FILE, OUTAGES_FILE};
 use vatra_protocol::{RecordId, WallMs};
@@ -199,6 +199,35 @@ fn downtime_of_the_only_node_is_listed_and_unknown_for_other_members() {
             assert!(lt.unknown_ms.abs_diff(60_000) <= TOLERANCE_MS, "{lt:?}");
             assert!(lt.available_ms <= 20_000 + TOLERANCE_MS, "{lt:?}");
         }
+    });
+}
+
+#[test]
+fn unwritable_record_is_reported_and_invents_no_downtime() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(1).await;
+        let since = wall();
+        advance(5).await;
+
+        // Even root can neither append to a directory nor replace it with a file.
+        let path = federation.dir(0).join(OUTAGES_FILE);
+        let saved = path.with_extension("saved");
+        fs::rename(&path, &saved).unwrap();
+        fs::create_dir(&path).unwrap();
+        advance(25).await;
+        let finding = federation.finding(FindingCode::AuditFailed).await;
+        assert!(finding.is_some_and(|it| it.contains(OUTAGES_FILE)));
+
+        federation.stop(0).await;
+        fs::remove_dir(&path).unwrap();
+        fs::rename(&saved, &path).unwrap();
+        federation.start(0).await;
+        advance(3).await;
+
+        let report = report(&federation, 0, since).await;
+        assert_eq!(report.outages, []);
+        assert!(row(&report, "LT").unknown_ms >= 25_000, "{report:?}");
+        assert_eq!(federation.finding(FindingCode::AuditFailed).await, None);
     });
 }
 
