@@ -10,6 +10,7 @@ mod tests;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::sync::Arc;
 
 use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError, TitleMeaning};
@@ -178,7 +179,10 @@ fn plan(
     }
 
     let patterns = titles.patterns(&mut warnings);
-    if !titles.names_somebody() {
+
+    // A calendar of leave is empty once its last absence has been withdrawn.
+    let may_be_empty = !remembered(iter::once(desk), notes, now).is_empty();
+    if !titles.names_somebody() && !may_be_empty {
         let example = warnings
             .first()
             .map(|first| format!(" ({first})"))
@@ -209,13 +213,13 @@ fn plan(
         .shifts
         .iter()
         .filter(|shift| !shift.id.starts_with(ID_PREFIX));
-    shifts.extend(cuts::cut(desk, by_hand, &stated, now, &mut warnings));
+    shifts.extend(cuts::cut(desk, by_hand, &absences, now, &mut warnings));
     let first_omitted = cuts::fit(desk, &mut shifts, &mut warnings);
 
     let mut changes = vec![(desk.clone(), shifts)];
     let mut unchanged = Vec::new();
     for holder in others {
-        match without_absences(holder, &stated, now, &mut warnings) {
+        match without_absences(holder, &absences, now, &mut warnings) {
             Some(shifts) => changes.push((holder.clone(), shifts)),
             None => unchanged.push(holder),
         }

@@ -437,6 +437,28 @@ fn absence_applies_to_later_imports_into_other_contacts_until_it_is_withdrawn() 
 }
 
 #[test]
+fn empty_calendar_withdraws_the_last_absence() {
+    let mut team = Team::new();
+    team.import(SECOND_DESK, [("Olena vacation", 20, 40)]);
+    team.import(SECOND_DESK, []).check_storable(false).unwrap();
+
+    team.import(DESK, [("Olena", 0, 100)]);
+    assert_eq!(team.stored_hours(DESK), [(0, 100)]);
+}
+
+#[test]
+fn any_import_cancels_a_shift_that_was_entered_after_the_absence() {
+    let mut team = Team::new();
+    team.import(SECOND_DESK, [("Olena vacation", 20, 40)]);
+    team.enter(DESK, 15, 30);
+    team.enter(OLENA, 35, 50);
+
+    team.import(DESK, [("Taras", 0, 100)]);
+    assert_eq!(team.stored_hours(DESK), [(15, 20)]);
+    assert_eq!(team.stored_hours(OLENA), [(40, 50)]);
+}
+
+#[test]
 fn absence_that_splits_a_shift_of_a_full_contact_displaces_its_last_one() {
     let mut team = Team::new();
     team.import(
