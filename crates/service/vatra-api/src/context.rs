@@ -236,7 +236,9 @@ impl Api {
 
     /// Ends the sessions and streams whose credentials are no longer valid, and saves the [`AccessState`]. Never returns.
     pub async fn maintain_access(self) {
-        tokio::join!(self.track_access(), revalidation::run(&self.shared));
+        let api = &self.shared;
+        let sessions = revalidation::run(&api.node, &api.authenticator, &api.provider);
+        tokio::join!(self.track_access(), sessions);
     }
 
     /// Closes the streams of expired tokens and sessions, reports the use of tokens and any lack of capacity to the

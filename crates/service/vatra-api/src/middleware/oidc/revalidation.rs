@@ -12,10 +12,10 @@ use futures::{StreamExt as _, stream};
 use openidconnect::{AccessToken, OAuth2TokenResponse as _, RefreshToken, RequestTokenError};
 use serde::{Deserialize, Serialize};
 use vatra_config::OidcConfig;
+use vatra_node::NodeHandle;
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 
 use super::{Endpoints, Provider, SignInError, claim, groups_in, id_token, rejected, unavailable};
-use crate::context::ApiState;
 use crate::middleware::auth::Authenticator;
 
 /// Time between two rounds of checks, in seconds.
@@ -77,10 +77,10 @@ struct Round {
 }
 
 /// Checks the sessions at once, and then at every interval. Never returns.
-pub(crate) async fn run(api: &ApiState) {
+pub(crate) async fn run(node: &NodeHandle, authenticator: &Authenticator, provider: &Provider) {
     let mut was_failing = false;
     loop {
-        let Round { ended, failure } = check_all(&api.authenticator, &api.provider).await;
+        let Round { ended, failure } = check_all(authenticator, provider).await;
         for (name, reason) in ended {
             tracing::info!(
                 user = name,
@@ -88,7 +88,7 @@ pub(crate) async fn run(api: &ApiState) {
                 "ended a session that the identity provider no longer confirms"
             );
             let event = AuditEvent::done("node".to_owned(), "endSession", vec![name]);
-            api.node.audit_request(event, AuditClass::Essential, None);
+            node.audit_request(event, AuditClass::Essential, None);
         }
 
         if let Some(reason) = failure.as_ref().filter(|_| !was_failing) {
