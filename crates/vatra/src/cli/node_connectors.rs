@@ -12,7 +12,7 @@ use super::print;
 pub(super) fn pause_warnings(node: &str, api: &Api) -> Vec<String> {
     let warning = |connector: String| {
         print::sanitize(&format!(
-            "{connector} will pause, because it was added on that node; if nobody else has had the key, use --retired"
+            "{connector} will pause, because it was added on that node or taken over by it; if nobody else has had the key, use --retired"
         ))
     };
 

@@ -588,8 +588,9 @@ fn verification_error(error: &ReadError) -> ServiceError {
             format!("failed to decrypt the bundle: {error}; nothing was changed"),
         )
         .with_remedy(
-            "copy the file again, or import it on a node that has the receiver's current sealing key; for another \
-             node, such as a relay, give the member's keys with --member",
+            "if this node lacks one of the member's sealing keys, as after a restore, install it with `vatra node key \
+             add`; at a relay, give the member's keys with --member; otherwise copy the file again, or ask for a new \
+             export if the member has joined or changed its key since this one",
         );
     }
 
