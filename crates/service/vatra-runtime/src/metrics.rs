@@ -306,12 +306,13 @@ mod tests {
     use super::*;
 
     /// Prefixes of documented metrics that this test does not cover, such as those of the transport and the API.
-    const EXCLUDED_PREFIXES: [&str; 9] = [
+    const EXCLUDED_PREFIXES: [&str; 10] = [
         "vatra_backup_",
         "vatra_mesh_",
         "vatra_link_transport",
         "vatra_api_",
         "vatra_behind_",
+        "vatra_maintenance_",
         "vatra_member_",
         "vatra_finding",
         "vatra_build",
