@@ -689,7 +689,7 @@ fn list_and_explain_cover_all_names() {
     }
 
     let unsupported = "verbs that the simulator does not support: \
-        cpu, memory, fds, truncate, subscriber, webhook, upgrade\n";
+        cpu, memory, fds, truncate, subscriber, webhook, maintenance, upgrade\n";
     assert!(words.contains(unsupported), "{words}");
 
     for (verb, expected) in [
