@@ -1,4 +1,4 @@
-//! Checks that the demo, the tests and the edit cycle share one build (ADR 0066).
+//! Checks that the demo, the tests and the edit cycle share one build (docs/design/simulator.md).
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -35,8 +35,9 @@ const NODES: [usize; 5] = [0, 1, 2, LT, PL];
 /// The title of every alert that is erased.
 const ERASED: &str = "erasedmarker";
 
-/// Number of checkpoints after which a delivered edit is settled (ADR 0120). A checkpoint settles what the siblings have
-/// offered before it, and they make offers as often as a sink saves checkpoints. The third is a margin.
+/// Number of checkpoints after which a delivered edit is settled (docs/design/delivery.md). A checkpoint settles what
+/// the siblings have offered before it, and they make offers as often as a sink saves checkpoints. The third is a
+/// margin.
 const CHECKPOINTS_TO_SETTLE: usize = 3;
 
 #[test]

@@ -36,7 +36,7 @@ pub struct NodeCertificate {
     pub not_before: WallMs,
     /// Serial number chosen by the member. A higher serial supersedes a lower one for the same node.
     pub serial: u64,
-    /// Whether the node only relays. It then has no sealing key and no authority in its site (ADR 0101).
+    /// Whether the node only relays. It then has no sealing key and no authority in its site (docs/design/delivery.md).
     pub is_relay: bool,
 }
 

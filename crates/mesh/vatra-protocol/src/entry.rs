@@ -95,7 +95,7 @@ pub enum EntryError {
     /// A change has been replaced by its hash without authorisation.
     ///
     /// The signature remains valid without the change, so any relay could strip content. Only the member that wrote a
-    /// change may authorise its omission (ADR 0071).
+    /// change may authorise its omission (docs/design/erasure.md).
     #[error(
         "a change is missing, and this node has no statement from its member that erases or prunes it"
     )]

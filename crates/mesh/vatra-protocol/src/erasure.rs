@@ -1,11 +1,12 @@
 //! Erasure and pruning: the statements by which a member drops changes from its own logs, and their combined effect
-//! (ADR 0071).
+//! (docs/design/erasure.md).
 //!
 //! A member can drop only its own changes, so a node can decide whether a change may be absent even if it never
 //! received the change or cannot decrypt it. Statements are cumulative, and their arrival order does not matter.
 //!
-//! Deletion has two phases (ADR 0071). A valid statement *hides* changes at once. Their bytes are *deleted* when the
-//! statement is *due*, which each node decides by counting the charter's grace period from the statement's arrival.
+//! Deletion has two phases (docs/design/erasure.md). A valid statement *hides* changes at once. Their bytes are
+//! *deleted* when the statement is *due*, which each node decides by counting the charter's grace period from the
+//! statement's arrival.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

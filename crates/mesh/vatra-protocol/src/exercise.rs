@@ -1,4 +1,5 @@
-//! Exercises. Their records are sealed for the participants and stored in entries of a separate realm (ADR 0086).
+//! Exercises. Their records are sealed for the participants and stored in entries of a separate realm
+//! (docs/design/sealing.md).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Rules by which a site withholds the entries of an origin (ADR 0100).
+//! Rules by which a site withholds the entries of an origin (docs/design/trust.md).
 //!
 //! The nodes of a site agree on the rules, and each node's core applies them.
 

@@ -210,7 +210,7 @@ pub struct Hello {
     pub uplink: Uplink,
 }
 
-/// The last field of a [`Hello`]. Either end can make a link metered (ADR 0125).
+/// The last field of a [`Hello`]. Either end can make a link metered (docs/design/gossip.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Uplink {
     /// The field is absent, or has an unknown value. It counts as unmetered.

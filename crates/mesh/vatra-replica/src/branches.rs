@@ -1,4 +1,4 @@
-//! The sequence numbers at which the stored entries of a log do not form one chain (ADR 0121).
+//! The sequence numbers at which the stored entries of a log do not form one chain (docs/design/trust.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use vatra_protocol::{LogId, Seq};
 
 use crate::AheadRow;
 
-/// What the hash chain has decided about the branches of one ended log at this node (ADR 0130).
+/// What the hash chain has decided about the branches of one ended log at this node (docs/design/trust.md).
 ///
 /// It is stored with the charter, but never signed or sent, and it applies only while the charter sets the same cutoff.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

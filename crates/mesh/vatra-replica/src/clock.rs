@@ -1,4 +1,4 @@
-//! Supervision of this node's wall clock (ADR 0074).
+//! Supervision of this node's wall clock (docs/design/logs.md).
 //!
 //! The clock is compared with the monotonic clock, which reveals a jump, and with the clocks of the other members, which
 //! their hellos, beacons and pulses carry. The result has no effect on replication.

@@ -1,4 +1,4 @@
-//! Fork (equivocation) handling: detection, proofs, and convergence of forked logs across nodes (ADR 0067).
+//! Fork (equivocation) handling: detection, proofs, and convergence of forked logs across nodes (docs/design/logs.md).
 
 mod bisection;
 mod detector;

@@ -1,4 +1,4 @@
-//! Link-state gossip: nodes advertise their links in beacons and their heights in pulses (ADR 0016).
+//! Link-state gossip: nodes advertise their links in beacons and their heights in pulses (docs/design/gossip.md).
 //!
 //! Every node builds the mesh topology from the beacons, and derives the broadcast trees from it.
 

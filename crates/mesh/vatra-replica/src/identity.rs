@@ -16,7 +16,7 @@ use crate::rng::SeededRng;
 use crate::sealer::Sealer;
 
 /// Time after startup for which local writes wait for a peer to confirm that our log is complete, in milliseconds.
-/// Without confirmation they go to a new incarnation (ADR 0067).
+/// Without confirmation they go to a new incarnation (docs/design/logs.md).
 const CONFIRM_MS: u64 = 400;
 
 /// The identity of this node. It writes one log in each incarnation.

@@ -15,7 +15,7 @@ use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::writes::{Ingress, Placement};
 
-/// Maximum number of changes in one urgent entry (ADR 0112).
+/// Maximum number of changes in one urgent entry (docs/design/gossip.md).
 ///
 /// The limit is low so that an urgent change does not wait for many others to be signed, verified and transferred. It
 /// is above one so that a burst does not need a signature per change.
@@ -353,7 +353,8 @@ impl Replica {
             let seq = self.next_seq();
             let key = self.identity.sealer.create_key(log, seq, readers);
 
-            // Any later urgent entry may need the announcement, so it must overtake every backlog (ADR 0133).
+            // Any later urgent entry may need the announcement, so it must overtake every backlog
+            // (docs/design/gossip.md).
             self.sign_entry(
                 now,
                 class_for(class.min(Class::FollowUp), readers),

@@ -59,7 +59,7 @@ pub struct CheckedLog {
     /// The certificate of the node that writes the log.
     pub certificate: NodeCertificate,
     /// The role that decides whether the log may contain entries. It is `Member` if the owner was a full member in any
-    /// epoch (ADR 0070).
+    /// epoch (docs/design/trust.md).
     pub role: MemberRole,
     /// The origin's public key, which verifies the entries.
     pub public: Public,
@@ -97,7 +97,7 @@ impl Trust {
         }
     }
 
-    /// Replaces the signature scheme for entries and beacons, for use in simulations (ADR 0066).
+    /// Replaces the signature scheme for entries and beacons, for use in simulations (docs/design/simulator.md).
     #[must_use]
     pub fn with_scheme(self, scheme: InjectedScheme) -> Trust {
         Trust { scheme, ..self }

@@ -1,4 +1,4 @@
-//! Fork-join parallelism for the pure stages of a round (ADR 0002).
+//! Fork-join parallelism for the pure stages of a round (docs/design/storage.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The height of each log, kept in a file outside the storage engine (ADR 0111).
+//! The height of each log, kept in a file outside the storage engine (docs/design/health.md).
 //!
 //! Damage can destroy the newest entries together with every trace of them in the engine. This file then reveals the
 //! loss when the store is opened, and tells the rebuild what is missing.

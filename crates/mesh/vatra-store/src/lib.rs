@@ -2,7 +2,7 @@
 //!
 //! This crate stores a node's entries and the rows derived from them. Entries and documents are opaque bytes, and no
 //! other crate depends on a storage engine. Every value has a checksum that is verified on each read. With redb, small
-//! commits go to a write-ahead log and are checkpointed into the database in the background (ADR 0002).
+//! commits go to a write-ahead log and are checkpointed into the database in the background (docs/design/storage.md).
 //!
 //! # Main types
 //!

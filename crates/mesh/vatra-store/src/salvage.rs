@@ -1,4 +1,4 @@
-//! Access to whatever is still readable of a store, for a rebuild (ADR 0096).
+//! Access to whatever is still readable of a store, for a rebuild (docs/design/storage.md).
 //!
 //! Rows are read through the engine as far as it works. A damaged page can hide any number of intact rows from the
 //! engine, so the caller can also search the raw files for values that it is able to verify.

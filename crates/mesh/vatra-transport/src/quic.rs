@@ -1,4 +1,4 @@
-//! The primary transport: QUIC, with node keys as raw public keys in the TLS handshake (ADR 0052).
+//! The primary transport: QUIC, with node keys as raw public keys in the TLS handshake (docs/design/transport.md).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,4 +1,4 @@
-//! The fallback transport: libp2p over TCP or WebSocket, with Noise and Yamux (ADR 0078).
+//! The fallback transport: libp2p over TCP or WebSocket, with Noise and Yamux (docs/design/transport.md).
 //!
 //! This module owns the sockets, and uses libp2p without a swarm to upgrade one established stream at a time. Noise
 //! authenticates the node keys inside any TLS session, so a proxy that terminates TLS can neither read nor forge frames.

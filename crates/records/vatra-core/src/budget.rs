@@ -1,4 +1,5 @@
-//! Write budgets, which keep one credential from using up the node's storage quota or its reserves (ADR 0068).
+//! Write budgets, which keep one credential from using up the node's storage quota or its reserves
+//! (docs/design/storage.md).
 //!
 //! A credential must leave at least as much of the quota free as it has recently written. It can therefore take at most
 //! half of what is left, whatever the size of the quota. Each tier of the quota is counted separately, so a large import

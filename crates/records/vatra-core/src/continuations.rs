@@ -1,4 +1,4 @@
-//! Writes of alerts that exceed the size of one change (ADR 0080).
+//! Writes of alerts that exceed the size of one change (docs/design/merging.md).
 //!
 //! The changes of one operation are signed together, but a large batch is stored in several commits. A client whose node
 //! stopped between them has no response, and its retry writes the rest.

@@ -1,4 +1,5 @@
-//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps (ADRs 0070 and 0121).
+//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps
+//! (docs/design/trust.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

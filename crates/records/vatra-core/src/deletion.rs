@@ -1,4 +1,5 @@
-//! The second phase of deletion (ADR 0071): grace periods, refetching after a revocation, and operator confirmation.
+//! The second phase of deletion (docs/design/erasure.md): grace periods, refetching after a revocation, and operator
+//! confirmation.
 //!
 //! Grace periods are counted in monotonic time while the node runs. The count is stored periodically, so a restart
 //! delays a deletion slightly and no clock can bring it forward.

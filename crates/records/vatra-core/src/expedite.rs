@@ -1,4 +1,5 @@
-//! Priority inheritance: an urgent edit names the entries that it depends on and could overtake (ADR 0112).
+//! Priority inheritance: an urgent edit names the entries that it depends on and could overtake
+//! (docs/design/gossip.md).
 //!
 //! Requests for receipts are published in the same way, because relays cannot tell a sealed question from other responses.
 

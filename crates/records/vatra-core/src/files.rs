@@ -1,4 +1,4 @@
-//! Writes an attachment: one edit that lists it in its alert, and one part per chunk (ADR 0080).
+//! Writes an attachment: one edit that lists it in its alert, and one part per chunk (docs/design/merging.md).
 
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_protocol::erasure::ErasedRange;

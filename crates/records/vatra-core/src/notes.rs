@@ -1,4 +1,4 @@
-//! Makes a desk note follow the raised label and the erasure of its alert (ADR 0113).
+//! Makes a desk note follow the raised label and the erasure of its alert (docs/design/attention.md).
 //!
 //! A note can quote its alert, but it is a separate record that only its own member can edit.
 

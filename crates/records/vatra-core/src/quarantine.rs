@@ -1,4 +1,5 @@
-//! Application of the site's quarantine rules, and selection of the entries that a new rule keeps (ADR 0100).
+//! Application of the site's quarantine rules, and selection of the entries that a new rule keeps
+//! (docs/design/trust.md).
 //!
 //! The site decides which origins are in quarantine, and the projection withholds their entries.
 

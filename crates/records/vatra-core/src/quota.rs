@@ -1,4 +1,5 @@
-//! The storage quota in the core: reports stored bytes to the replica, and classifies local writes (ADR 0068).
+//! The storage quota in the core: reports stored bytes to the replica, and classifies local writes
+//! (docs/design/storage.md).
 
 use vatra_projection::{ProjectionError, usage};
 use vatra_protocol::charter::QuotaTier;

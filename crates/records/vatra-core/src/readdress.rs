@@ -1,6 +1,6 @@
 //! Readdressing: replaces an alert with a copy for a different audience or with a different label.
 //!
-//! This is the only way to widen disclosure, that is, to lower a label or add readers (ADR 0062).
+//! This is the only way to widen disclosure, that is, to lower a label or add readers (docs/design/merging.md).
 
 mod authorship;
 mod endings;

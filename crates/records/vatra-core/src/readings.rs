@@ -1,4 +1,4 @@
-//! The record of what a person knows after writing to an alert (ADR 0131).
+//! The record of what a person knows after writing to an alert (docs/design/attention.md).
 //!
 //! The desk compares an alert with that state. Without it, a member would be told of its own edit, or would not be told
 //! of another writer's.

@@ -1,4 +1,5 @@
-//! The rebuild: derives a new store from all verified entries of the present store and of a backup (ADR 0096).
+//! The rebuild: derives a new store from all verified entries of the present store and of a backup
+//! (docs/design/storage.md).
 //!
 //! Restore, repair, schema migration and a change of engine are all this operation. Rows, views, events and the digest
 //! follow from the entries, which are replayed in their original order of arrival. Peers later supply the rest.

@@ -1,7 +1,7 @@
 //! The state of a node whose store may be behind, and the comparison of its records with those of other nodes.
 //!
 //! A lost or replaced store is *recovering* until its first catch-up. Its own logs count as complete only once every
-//! member has confirmed them, because a key rotation retracts whatever the store lacks (ADR 0070).
+//! member has confirmed them, because a key rotation retracts whatever the store lacks (docs/design/trust.md).
 
 use std::collections::BTreeSet;
 

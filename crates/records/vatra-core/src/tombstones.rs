@@ -1,4 +1,4 @@
-//! Tombstones of imported records: writing them, and refusing the imports that they defeat (ADR 0105).
+//! Tombstones of imported records: writing them, and refusing the imports that they defeat (docs/design/imports.md).
 
 use std::collections::BTreeMap;
 

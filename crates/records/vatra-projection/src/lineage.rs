@@ -1,4 +1,4 @@
-//! Lineage of logs: compression of version vectors by the predecessors that each entry 0 names (ADR 0067).
+//! Lineage of logs: compression of version vectors by the predecessors that each entry 0 names (docs/design/logs.md).
 //!
 //! A log *implies* the prefixes that its entry 0 names, and whatever those imply. A compressed vector lists only the
 //! logs whose height differs from the implied one, so its size depends on the number of nodes and not on the number of

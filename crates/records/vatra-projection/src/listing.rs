@@ -72,7 +72,7 @@ impl ListRow {
     }
 }
 
-/// An event of a record other than a response. Exported documents get a new version with each (ADR 0082).
+/// An event of a record other than a response. Exported documents get a new version with each (docs/design/outputs.md).
 #[derive(Clone, Copy, Debug)]
 pub struct Revision {
     /// The stream position of the event.

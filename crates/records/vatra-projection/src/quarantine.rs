@@ -1,4 +1,4 @@
-//! The site's quarantine: a local and reversible end of an origin's logs (ADR 0100).
+//! The site's quarantine: a local and reversible end of an origin's logs (docs/design/trust.md).
 //!
 //! This module decides which entries are withheld. The projector treats them like entries past a cutoff, so they reach no
 //! view, event or export.

@@ -1,4 +1,4 @@
-//! Accounting of the stored bytes of each log, for the storage quota (ADR 0068).
+//! Accounting of the stored bytes of each log, for the storage quota (docs/design/storage.md).
 //!
 //! One index row holds the bytes of 256 consecutive sequence numbers of a log, including its strays. The rows are
 //! updated in the commit that writes, rewrites or deletes the entries. Startup therefore reads one row per 256 entries,

@@ -1,4 +1,4 @@
-//! Section limits: each member's current content and the length of its history (ADR 0098).
+//! Section limits: each member's current content and the length of its history (docs/design/merging.md).
 //!
 //! Both are measured over the member's own changes among the ancestors of a change. All replicas therefore reach the
 //! same verdict, and a co-writer cannot use up another member's budget by adding or removing changes.

@@ -2,8 +2,8 @@
 //!
 //! The graph keeps a few dozen bytes per change, and the values that no later change has replaced.
 //! A change happened before another if it is an ancestor
-//! through dependencies, or if the version vector of that change or of an ancestor covers it (ADR 0098). Neither
-//! depends on which changes of other members are present.
+//! through dependencies, or if the version vector of that change or of an ancestor covers it (docs/design/merging.md).
+//! Neither depends on which changes of other members are present.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,7 +112,8 @@ pub(crate) struct MergedStatus {
     pub(crate) claims: Vec<AlertStatus>,
 }
 
-/// Rank of a value among concurrent ones. Only those with the highest rank are shown or merged (ADR 0072).
+/// Rank of a value among concurrent ones. Only those with the highest rank are shown or merged
+/// (docs/design/merging.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Precedence {
     /// An import or the node itself wrote the value. The latest source version wins, so such values never conflict.
@@ -369,7 +370,8 @@ impl Graph {
         future
     }
 
-    /// Returns the strictest label that any applied change assigns, so that no edit can lower it (ADR 0062).
+    /// Returns the strictest label that any applied change assigns, so that no edit can lower it
+    /// (docs/design/merging.md).
     pub(crate) fn label(&self) -> Option<Tlp> {
         self.applied().filter_map(|node| node.label).max()
     }

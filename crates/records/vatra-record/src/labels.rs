@@ -1,4 +1,4 @@
-//! The rules that keep a write from being shown under a lower label than its author saw (ADR 0126).
+//! The rules that keep a write from being shown under a lower label than its author saw (docs/design/merging.md).
 //!
 //! Only the core section assigns labels, and neither a response nor a part can depend on its changes. A response
 //! therefore carries a stamp, and waits until the alert has that label. A part that was listed under a lower label

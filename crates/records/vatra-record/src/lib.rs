@@ -25,8 +25,9 @@
 //! | immutable | `kind` |
 //!
 //! An alert's `status` has its own rule: ending the alert takes effect only if no other edit of the core section is
-//! concurrent with it, unless that edit also ends the alert (ADR 0072) or is automatic. Imports and other automatic
-//! changes lose every conflict with a person's change (ADR 0072).
+//! concurrent with it, unless that edit also ends the alert (docs/design/merging.md) or is automatic. Imports and other
+//! automatic
+//! changes lose every conflict with a person's change (docs/design/merging.md).
 //!
 //! # Call sequence
 //!

@@ -1,4 +1,4 @@
-//! Three-way merge of the indicators of an imported alert that has parts (ADR 0123).
+//! Three-way merge of the indicators of an imported alert that has parts (docs/design/imports.md).
 //!
 //! An indicator that no person has written follows its source, so only the others need a previous version. The causal
 //! graphs have its hash. An indicator can move between the core and the parts, so all their graphs count together.

@@ -1,4 +1,4 @@
-//! Restrictions: the part of a withheld change that still applies (ADR 0100).
+//! Restrictions: the part of a withheld change that still applies (docs/design/trust.md).
 //!
 //! A site that has quarantined an origin does not merge its changes. It must nevertheless stop showing a record to readers
 //! whom a stricter label excludes, and stop acting on a record that its owner has ended. Restrictions are kept outside the

@@ -1,5 +1,5 @@
-//! Three-way merge of a re-imported record (ADR 0072). Applies the source's changes since the last import and preserves
-//! local edits.
+//! Three-way merge of a re-imported record (docs/design/merging.md). Applies the source's changes since the last import
+//! and preserves local edits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

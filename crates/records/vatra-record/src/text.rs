@@ -1,4 +1,4 @@
-//! Merging of concurrent versions of a free text (ADR 0099).
+//! Merging of concurrent versions of a free text (docs/design/merging.md).
 //!
 //! A change always carries a whole text. Of a replaced version, the causal graph keeps only the *outline*: a fingerprint
 //! of each paragraph. That is enough for a three-way merge, because every paragraph of the result is in a current

@@ -1,4 +1,4 @@
-//! What a person must know about an alert (ADR 0131).
+//! What a person must know about an alert (docs/design/attention.md).
 //!
 //! [`brief`] compares two states: the current view, and what the person [knew](Known). It reads no history, because
 //! partitions and retractions change the order of writes. Pages, mail, chat, lists and the console only lay it out.

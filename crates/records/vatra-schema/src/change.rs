@@ -108,7 +108,7 @@ pub enum IdSeed {
     External(String),
 }
 
-/// What caused a change. Automatic changes lose every conflict with a person's (ADR 0072).
+/// What caused a change. Automatic changes lose every conflict with a person's.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -192,8 +192,8 @@ pub struct Edit {
     pub deps: Vec<ChangeId>,
     /// The changes of other members that the author had seen. The edit does not wait for them.
     pub seen: Seen,
-    /// The label of the alert under which a response was written (ADR 0126). The edit waits until the alert has at least
-    /// this label. It is never TLP:CLEAR, and is `None` in any other section.
+    /// The label of the alert under which a response was written (docs/design/merging.md). The edit waits until the
+    /// alert has at least this label. It is never TLP:CLEAR, and is `None` in any other section.
     pub stamp: Option<Tlp>,
     /// Operations, applied in order.
     pub ops: Vec<Op>,
@@ -203,7 +203,7 @@ pub struct Edit {
     pub audience: Option<Audience>,
 }
 
-/// The version vector of an edit to a section with several writers (ADR 0098).
+/// The version vector of an edit to a section with several writers (docs/design/merging.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     /// Number that, together with the signing key, determines the edit's own [`ActorId`]. It is 0 for a create.

@@ -1,4 +1,4 @@
-//! Attachment content, stored in fixed-size chunks as [parts](crate::part) of its alert (ADR 0080).
+//! Attachment content, stored in fixed-size chunks as [parts](crate::part) of its alert (docs/design/merging.md).
 //!
 //! The core of an alert lists each file that a writer has uploaded, from which the ids of the parts are derived. That list only
 //! grows, so that erasure and pruning also find the content of a removed attachment.

@@ -1,4 +1,4 @@
-//! The definition of an urgent change (guarantee P9, ADR 0112).
+//! The definition of an urgent change (guarantee P9, docs/design/gossip.md).
 //!
 //! The author applies it once, and signs the result as the class of the entry. Relays cannot read a sealed change, so
 //! push, catch-up and delivery all follow that class.

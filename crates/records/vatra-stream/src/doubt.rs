@@ -1,4 +1,4 @@
-//! The filter conditions whose result may have differed on another node before an event (ADR 0103).
+//! The filter conditions whose result may have differed on another node before an event (docs/design/delivery.md).
 //!
 //! A subscriber may hold a record in a state that this store never had, because it followed a sibling or an earlier store
 //! that received the changes in another order. Whatever that state was, a change that assigns a filtered field has ended

@@ -42,7 +42,7 @@ pub enum Role {
     AlarmSender,
     /// Restricted: may only create and read probes, and read the status, digests and findings.
     Verifier,
-    /// Restricted: may only read the alerts that are not sealed, without names and responses (ADR 0134).
+    /// Restricted: may only read the alerts that are not sealed, without names and responses.
     Constituent,
     /// May read records and subscribe to streams.
     Subscriber,

@@ -1,4 +1,4 @@
-//! The file in the node directory that holds the node's ledger of the site's state (ADR 0060).
+//! The file in the node directory that holds the node's ledger of the site's state (docs/design/sites.md).
 //!
 //! Like the fence, it is outside the store, so that restoring the store does not roll it back. Its content is a SHA-256
 //! checksum followed by the ledger, or one of three markers until the node has first run.

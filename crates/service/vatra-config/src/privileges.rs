@@ -4,7 +4,7 @@
 //! must not follow those paths. A command calls [`become_node_user`] before it does anything else, and accesses the
 //! paths that the operator named through [`as_owner`]. A process that was not started by root is unaffected.
 //!
-//! Linux keeps credentials per thread, and a new thread inherits those of its creator. See ADR 0065.
+//! Linux keeps credentials per thread, and a new thread inherits those of its creator. See docs/design/access.md.
 
 mod account;
 mod control;

@@ -1,4 +1,4 @@
-//! The revocations that a node directory holds outside the ledger (ADR 0110).
+//! The revocations that a node directory holds outside the ledger (docs/design/access.md).
 //!
 //! Only the running node writes its ledger. A restore, or a removal that the node cannot make itself, therefore records
 //! its revocations in a file of their own. The node merges that file into its ledger at every start and reload.

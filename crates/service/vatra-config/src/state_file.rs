@@ -1,4 +1,5 @@
-//! Small files in which a node keeps state. Unless it is a cache, one that cannot be read is never replaced (ADR 0114).
+//! Small files in which a node keeps state. Unless it is a cache, one that cannot be read is never replaced
+//! (docs/design/formats.md).
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The identities of imported items, and the alerts that they map to (ADR 0105).
+//! The identities of imported items, and the alerts that they map to (docs/design/imports.md).
 //!
 //! An item is named by its external ID. Some alerts hold several items: the messages of a CAP warning, or a group of
 //! STIX indicators.

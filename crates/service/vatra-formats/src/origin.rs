@@ -1,4 +1,5 @@
-//! The origin mark, by which a federation recognises its own alerts when another system returns them (ADR 0082).
+//! The origin mark, by which a federation recognises its own alerts when another system returns them
+//! (docs/design/outputs.md).
 //!
 //! Every export names the federation and the owner in a form that platforms preserve: a MISP tag, a STIX label, a CSAF
 //! alias or a CAP code. Recognition needs no stored record, so it also works for an alert that is erased, pruned or

@@ -1,4 +1,5 @@
-//! Signing requests and their responses: the files with which a node uses a root key on another machine (ADR 0045).
+//! Signing requests and their responses: the files with which a node uses a root key on another machine
+//! (docs/design/trust.md).
 //!
 //! Neither file contains a secret. A response consists of a certificate, a backup recipient and a charter, which the
 //! node verifies against the root key, so the medium that carries it need not be trusted. The operator authenticates

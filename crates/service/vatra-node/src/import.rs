@@ -1,7 +1,7 @@
 //! Import of alerts from outside the federation: from files, from sources that the site polls, and through the inbox.
 //!
 //! All three convert their documents with [`admit`], and pass the items to the `pipeline`. `plan` decides what an item
-//! changes (ADR 0105).
+//! changes (docs/design/imports.md).
 
 mod alarm_watch;
 mod alarms;

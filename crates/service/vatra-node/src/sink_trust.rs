@@ -1,4 +1,4 @@
-//! Encryption and authentication of the sinks in the site's state (ADR 0101).
+//! Encryption and authentication of the sinks in the site's state (docs/design/delivery.md).
 //!
 //! That state is in every backup and outlives the nodes that wrote it. A node therefore delivers a sink only if it can
 //! verify where the sink came from:
@@ -8,9 +8,10 @@
 //! - The configuration is encrypted with a key derived from the member's sealing key. A tag under the same key covers
 //!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
 //!
-//! A relay-only node shares no sinks with its site. Its own keys take the place of the sealing keys (ADR 0101).
+//! A relay-only node shares no sinks with its site. Its own keys take the place of the sealing keys
+//! (docs/design/delivery.md).
 //!
-//! Sources are protected in the same way, and count as sinks in this module (ADR 0105).
+//! Sources are protected in the same way, and count as sinks in this module (docs/design/imports.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

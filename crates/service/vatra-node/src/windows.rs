@@ -1,4 +1,4 @@
-//! The maintenance windows that this node has announced or received (ADR 0143).
+//! The maintenance windows that this node has announced or received (docs/design/health.md).
 //!
 //! Like a silence in Alertmanager, a window always ends, and affects only notification. [`Coverage`] says whose absence the
 //! windows excuse.

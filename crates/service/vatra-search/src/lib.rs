@@ -1,4 +1,4 @@
-//! Full-text and indicator index of alerts, built on tantivy (ADR 0079).
+//! Full-text and indicator index of alerts, built on tantivy (docs/design/outputs.md).
 //!
 //! An [`Index`] has one document per alert. It stores no content: a search returns the keys under which the alerts were
 //! added, and the caller checks clearance and reads the records. The index is derived data. It is never synchronised to

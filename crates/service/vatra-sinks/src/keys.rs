@@ -1,4 +1,5 @@
-//! The keys of the messages that a receiver has accepted (ADR 0124), or that were set aside (ADR 0128).
+//! The keys of the messages that a receiver has accepted (docs/design/delivery.md), or that were set aside
+//! (docs/design/delivery.md).
 //!
 //! A portable cursor advances only at the end of a backlog, so a successor reads the backlog again. It sends no request
 //! for the messages whose keys its predecessor has passed on.

@@ -1,4 +1,4 @@
-//! Attention items as opened, escalated and closed events, addressed to the people on shift (ADR 0113).
+//! Attention items as opened, escalated and closed events, addressed to the people on shift (docs/design/attention.md).
 //!
 //! A pager compares the open items with the pages that it has sent. It needs no other node, and after a loss of its
 //! state it pages again.

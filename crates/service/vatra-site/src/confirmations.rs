@@ -1,4 +1,5 @@
-//! Confirmation of this node's revocations by its siblings, and the search for tokens of the same name (ADR 0110).
+//! Confirmation of this node's revocations by its siblings, and the search for tokens of the same name
+//! (docs/design/access.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

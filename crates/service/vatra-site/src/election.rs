@@ -1,13 +1,13 @@
-//! Selection of the node that delivers each sink (ADR 0101).
+//! Selection of the node that delivers each sink (docs/design/delivery.md).
 //!
 //! Not every node can deliver every sink, and delivery must continue without a quorum, so Raft does not decide this.
 //! Each node polls its siblings for their offers, and the best offer wins. An offer includes the version of the sink,
 //! so a node also learns that its own copy is outdated before its Raft log has caught up.
 //!
 //! A node that fails to deliver goes to the back of the queue for that sink, and stays there until the others have failed
-//! too (ADR 0111). The queue is ordered by a Lamport counter, so it needs no clocks.
+//! too (docs/design/health.md). The queue is ordered by a Lamport counter, so it needs no clocks.
 //!
-//! The offers also tell a deliverer whether a sibling may have delivered at the same time (ADR 0120).
+//! The offers also tell a deliverer whether a sibling may have delivered at the same time (docs/design/delivery.md).
 //!
 //! For a subscription that a client consumes, the same election selects the node that reports its lateness.
 

@@ -1,4 +1,4 @@
-//! The site format: the version that precedes every message, stored row and ledger of a site (ADR 0114).
+//! The site format: the version that precedes every message, stored row and ledger of a site (docs/design/formats.md).
 //!
 //! bincode has no field names, so a value of another layout could decode to something that was never written. Every
 //! value that leaves this crate therefore starts with [`MARKER`] and a version, which also covers the opaque parts.

@@ -1,4 +1,4 @@
-//! The ledger: the merge of every site state that this node has seen, saved outside the store (ADR 0060).
+//! The ledger: the merge of every site state that this node has seen, saved outside the store (docs/design/sites.md).
 //!
 //! The node reads the site's state from its ledger, so its view never moves backwards, whatever happens to the Raft
 //! group or to the store. Where the ledger is ahead of the group, the supervisor proposes the difference.

@@ -1,7 +1,7 @@
 //! Replication of the site's policy without a quorum: its token revocations and quarantine rules.
 //!
 //! The policy is a CRDT, so each reading node sends all of it to the linked nodes of its site, and repeats it periodically.
-//! Nothing is accepted from a relay, not even an acknowledgement (ADR 0101).
+//! Nothing is accepted from a relay, not even an acknowledgement (docs/design/delivery.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

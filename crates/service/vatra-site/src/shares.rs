@@ -1,4 +1,4 @@
-//! Revocations by the node that made them, and the siblings that have confirmed this node's (ADR 0110).
+//! Revocations by the node that made them, and the siblings that have confirmed this node's (docs/design/access.md).
 //!
 //! The list in the site's state passes from node to node, so any of them can fill it. Each node therefore also keeps a
 //! bounded share for itself and for every sibling. Only a message from that sibling adds to its share.

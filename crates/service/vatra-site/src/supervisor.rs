@@ -1,4 +1,4 @@
-//! Automatic Raft membership: bootstraps or joins the site's group, and maintains its voters (ADR 0060).
+//! Automatic Raft membership: bootstraps or joins the site's group, and maintains its voters (docs/design/sites.md).
 //!
 //! A group is bootstrapped only if all known siblings report there is none, and only by the node with the newest
 //! ledger. A node therefore waits for unreachable siblings, because two groups could assign the same alert to two people.

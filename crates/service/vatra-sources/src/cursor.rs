@@ -1,4 +1,4 @@
-//! What a source has delivered so far (ADR 0105).
+//! What a source has delivered so far (docs/design/imports.md).
 //!
 //! The [`Cursor`] is small, and the nodes of a site share it. The [`Inventory`] has an entry for every listed document,
 //! and stays on the node that polls. Another node rebuilds it from the marks that the imported alerts carry.

@@ -1,4 +1,5 @@
-//! The format of a source's documents. It is part of the settings, so a server cannot choose the importer (ADR 0105).
+//! The format of a source's documents. It is part of the settings, so a server cannot choose the importer
+//! (docs/design/imports.md).
 
 use std::time::Duration;
 

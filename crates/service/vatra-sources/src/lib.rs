@@ -1,5 +1,5 @@
 //! Polling of external sources: a MISP server or feed, a TAXII 2.1 collection, a CSAF provider, a CAP feed, or a single
-//! document such as a list (ADR 0105).
+//! document such as a list (docs/design/imports.md).
 //!
 //! A poll compares the source's listing with an [`Inventory`], downloads what differs, converts it with `vatra-formats`,
 //! and passes the items to a [`Consumer`]. The inventory covers a document only after the consumer has accepted it, so

@@ -2,7 +2,7 @@
 //!
 //! A lab is a directory with one subdirectory per node. The commands share no process: they call the nodes' HTTP APIs,
 //! and keep the current partition and the outstanding probes in files beside the nodes. They therefore also work on
-//! nodes that something other than `vatra lab up` has started. See ADR 0066.
+//! nodes that something other than `vatra lab up` has started. See docs/design/simulator.md.
 
 mod demo;
 mod directory;

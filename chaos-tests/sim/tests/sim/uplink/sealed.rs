@@ -1,4 +1,4 @@
-//! The first sealed alert to an audience, for which every writer announces a key (ADR 0133).
+//! The first sealed alert to an audience, for which every writer announces a key (docs/design/gossip.md).
 //!
 //! The baselines were measured with nodes that request every key at once, as version 0.3.0 does.
 

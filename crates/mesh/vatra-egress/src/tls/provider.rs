@@ -1,4 +1,4 @@
-//! The cryptography of every TLS and QUIC connection, incoming or outgoing (ADR 0135).
+//! The cryptography of every TLS and QUIC connection, incoming or outgoing (docs/design/transport.md).
 
 use std::env;
 use std::sync::Arc;

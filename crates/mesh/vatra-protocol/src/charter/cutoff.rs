@@ -1,4 +1,4 @@
-//! Cutoffs: what remains valid when a right to write ends (ADR 0070).
+//! Cutoffs: what remains valid when a right to write ends (docs/design/trust.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

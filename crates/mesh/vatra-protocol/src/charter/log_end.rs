@@ -1,4 +1,4 @@
-//! The entries of one log that a cutoff keeps (ADRs 0070 and 0121).
+//! The entries of one log that a cutoff keeps (docs/design/trust.md).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

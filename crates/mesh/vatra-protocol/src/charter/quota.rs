@@ -1,4 +1,5 @@
-//! The storage quota: how many bytes of entries a member and each of its node keys may keep on every node (ADR 0068).
+//! The storage quota: how many bytes of entries a member and each of its node keys may keep on every node
+//! (docs/design/storage.md).
 //!
 //! Usage is one number per node key. What may still be written or stored depends on how far it exceeds the quota, in
 //! steps of one sixteenth. Every threshold of a receiver lies above every threshold of a writer, so a receiver accepts

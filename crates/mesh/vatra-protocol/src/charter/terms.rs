@@ -1,4 +1,4 @@
-//! Terms of membership, and the validity of logs and statements under the charter's cutoffs (ADR 0070).
+//! Terms of membership, and the validity of logs and statements under the charter's cutoffs (docs/design/trust.md).
 //!
 //! Each [`MemberCutoff`] ends a term of its member and starts the next one. A log belongs to the term that its incarnation
 //! names. The log id covers the incarnation, so a relay cannot move a log to another term.
@@ -157,7 +157,7 @@ impl Charter {
 
     /// Returns the cutoff with which `member` last lost its right to write, unless it is a full member again.
     ///
-    /// The next epoch may extend this cutoff (ADR 0070).
+    /// The next epoch may extend this cutoff (docs/design/trust.md).
     #[must_use]
     pub fn departure_cutoff(&self, member: MemberCode) -> Option<&MemberCutoff> {
         self.cutoff_of_term(

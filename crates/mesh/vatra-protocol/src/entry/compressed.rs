@@ -1,4 +1,5 @@
-//! The compressed form of a large entry's changes, which is created once and then stored and relayed as it is (ADR 0002).
+//! The compressed form of a large entry's changes, which is created once and then stored and relayed as it is
+//! (docs/design/storage.md).
 
 use std::sync::{Arc, OnceLock};
 

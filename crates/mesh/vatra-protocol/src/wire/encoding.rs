@@ -1,4 +1,4 @@
-//! The numbers of messages and class filters, and the rules for those of later versions (ADR 0118).
+//! The numbers of messages and class filters, and the rules for those of later versions (docs/design/formats.md).
 //!
 //! A derived encoding would take its numbers from the order of the variants, and fail on an unknown one.
 

@@ -1,4 +1,5 @@
-//! What flash entries get in addition to a push: a head start on a new link, and a second route (ADR 0112).
+//! What flash entries get in addition to a push: a head start on a new link, and a second route
+//! (docs/design/gossip.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,10 +1,10 @@
 //! Priority inheritance: requests the entries that an urgent entry needs, ahead of any backlog.
 //!
 //! A sealed entry needs its key announcement. An edit needs the earlier changes of its record, which its author names in
-//! a [`Statement::Expedite`], so that relays can fetch them without reading the record (ADR 0112).
+//! a [`Statement::Expedite`], so that relays can fetch them without reading the record (docs/design/gossip.md).
 //!
 //! A key is large, and a short entry can overtake it on a spare link. It is requested over such a link only after the
-//! listed ones have failed to deliver it (ADR 0133).
+//! listed ones have failed to deliver it (docs/design/gossip.md).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
 //! response (see `responses`). The prioritised classes of a gap are requested first. A *sweep* requests the other
-//! classes separately, so that no entry is transferred twice. See ADR 0016.
+//! classes separately, so that no entry is transferred twice. See docs/design/gossip.md.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::vec;

@@ -1,7 +1,8 @@
 //! Prioritised catch-up: requests the classes of a gap in order of urgency, and each from its newest entry backwards.
 //!
 //! A request covers the whole range, and its byte budget is the window: the response starts at the end, and stops when the
-//! budget is spent. A class with few entries therefore costs one request, however long the gap is (ADR 0016).
+//! budget is spent. A class with few entries therefore costs one request, however long the gap is
+//! (docs/design/gossip.md).
 //!
 //! An empty response is normal, because most ranges have no urgent entries. However, a malicious peer could also use it
 //! to delay them. It is therefore trusted only once a peer of a different member confirms it, if such a peer is

@@ -1,4 +1,5 @@
-//! Refetching of entries that were deleted, or never fetched, under a statement that has become void (ADR 0071).
+//! Refetching of entries that were deleted, or never fetched, under a statement that has become void
+//! (docs/design/erasure.md).
 //!
 //! These entries lie below heights that were already advertised, and no height shows which peer still has their bytes.
 //! Every peer is therefore asked. The caller owns the set of missing entries and the retry timer.

@@ -1,4 +1,4 @@
-//! Repair of corrupt entries from peers' copies, verified against the hash chain (ADR 0096).
+//! Repair of corrupt entries from peers' copies, verified against the hash chain (docs/design/storage.md).
 //!
 //! A corrupt entry lies below a height that was already advertised, so the height does not change. The expected hash
 //! comes from the `prev` field of the next entry or from the log's head, and only an entry with that hash is accepted,

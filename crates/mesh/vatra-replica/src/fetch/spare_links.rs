@@ -1,4 +1,4 @@
-//! When entries are requested over a spare link (ADR 0125).
+//! When entries are requested over a spare link (docs/design/gossip.md).
 //!
 //! The listed links get a head start, because every request over a spare link is another copy on the same uplink. Their
 //! peers may be dead or lying, so the head start is limited, and what is in flight to them does not prolong it.
@@ -20,8 +20,8 @@ const URGENT_WAIT_MS: u64 = 1_800;
 const URGENT_BYTES_MAX: u32 = 256 * 1024;
 /// Time after which any peer is asked for any entries, unless the other links have credit left.
 pub(super) const WAIT_MS: u64 = 8_000;
-/// Maximum time for which keys that arrive on the listed links prolong that wait, in milliseconds (ADR 0133). A file or a
-/// backlog is queued behind all of them.
+/// Maximum time for which keys that arrive on the listed links prolong that wait, in milliseconds
+/// (docs/design/gossip.md). A file or a backlog is queued behind all of them.
 const KEYS_WAIT_MS_MAX: u64 = 120_000;
 /// Credit that the other links earn by delivering those entries, in milliseconds per KiB. It lasts as long as they keep
 /// up 2 KiB/s.

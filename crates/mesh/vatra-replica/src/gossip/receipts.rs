@@ -1,4 +1,4 @@
-//! Receipts: pulses that confirm entries for which another member is waiting (ADR 0016).
+//! Receipts: pulses that confirm entries for which another member is waiting (docs/design/gossip.md).
 //!
 //! A receipt is signed early, and does not wait for the next batch on the metered links that lead to the members that it
 //! names. Only headers and statements decide which entries are confirmed. If the contents did, a receipt would reveal

@@ -1,10 +1,10 @@
-//! Contents and pacing of this node's beacons and pulses (ADR 0016).
+//! Contents and pacing of this node's beacons and pulses (docs/design/gossip.md).
 //!
 //! A beacon carries the node's links, which rarely change, and is flooded when they do. A pulse carries heights, which
 //! change often, and follows the node's broadcast tree. Both intervals scale with the number of nodes and the message
 //! size, so that the gossip traffic received per node is roughly independent of mesh size. Periodic beacons repair any
 //! pulse that was lost while a tree changed. They list a bounded number of logs, so idle traffic does not grow as
-//! incarnations accumulate (ADR 0067).
+//! incarnations accumulate (docs/design/logs.md).
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;

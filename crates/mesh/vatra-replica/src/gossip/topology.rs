@@ -453,9 +453,9 @@ impl Topology {
 
 /// Returns the weight of a link: its advertised round-trip time plus a per-hop cost for disk writes.
 ///
-/// Metered links are a last resort and have a fixed high weight (ADR 0016). A backlog alone multiplies their round-trip
-/// time, and nodes learn of that up to half a minute apart. In the meantime, each node could assume that another one
-/// pushes over the link, and none would.
+/// Metered links are a last resort and have a fixed high weight (docs/design/gossip.md). A backlog alone multiplies
+/// their round-trip time, and nodes learn of that up to half a minute apart. In the meantime, each node could assume
+/// that another one pushes over the link, and none would.
 fn weight(rtt_ms: u32, cost: Cost) -> u64 {
     let hop = match cost {
         Cost::Lan => 2,

@@ -1,4 +1,4 @@
-//! The choice of the metered links that carry traffic (ADR 0125).
+//! The choice of the metered links that carry traffic (docs/design/gossip.md).
 //!
 //! A site behind one satellite terminal has a link to every other node, and they all share that terminal. Of the links
 //! between two [islands](Island), the beacons of the smaller one list only two. Trees use only links that both ends list,

@@ -1,4 +1,5 @@
-//! The hash chain below a cutoff, which tells the genuine strays of an ended log from the others (ADR 0130).
+//! The hash chain below a cutoff, which tells the genuine strays of an ended log from the others
+//! (docs/design/trust.md).
 //!
 //! A pin names an entry by its hash, that entry names its predecessor, and so on. A retired key can sign other entries
 //! with these numbers, but cannot make the chain name them.

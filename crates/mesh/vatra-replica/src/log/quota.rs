@@ -1,4 +1,4 @@
-//! Enforcement of the storage quota per member and node key (ADR 0068).
+//! Enforcement of the storage quota per member and node key (docs/design/storage.md).
 //!
 //! The driver reports the bytes that the store has of each log. The replica adds the entries that it has accepted but
 //! not yet written, and a fixed charge for each log.

@@ -1,4 +1,4 @@
-//! The rules that keep a retired key from adding entries below its cutoff (ADR 0130).
+//! The rules that keep a retired key from adding entries below its cutoff (docs/design/trust.md).
 //!
 //! 1. A node that has the whole of an ended log takes no further entry of it.
 //! 2. The hash chain decides a fork of an ended log; see the `chain` module.

@@ -1,4 +1,4 @@
-//! Application of the charter to logs: admission, member roles and cutoffs (ADR 0070).
+//! Application of the charter to logs: admission, member roles and cutoffs (docs/design/trust.md).
 //!
 //! A log that a cutoff applies to ends after the last entry that the charter declares valid, regardless of when or how later
 //! entries arrived. The end is a function of the charter, just as a fork point is a function of its proof, so all nodes

@@ -1,4 +1,4 @@
-//! In-flight range requests to one peer, with adaptive request sizing and backoff (ADR 0016).
+//! In-flight range requests to one peer, with adaptive request sizing and backoff (docs/design/gossip.md).
 //!
 //! The byte budget of a request doubles after a fast, full response, and halves after a slow one or a timeout.
 

@@ -1,4 +1,4 @@
-//! Entries that a retired key signs below its cutoff (ADR 0130).
+//! Entries that a retired key signs below its cutoff (docs/design/trust.md).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A site behind a metered uplink: the two links that carry its traffic, and the spare ones (ADR 0125).
+//! A site behind a metered uplink: the two links that carry its traffic, and the spare ones (docs/design/gossip.md).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Write-ahead log (the journal) in front of an engine (ADR 0002).
+//! Write-ahead log (the journal) in front of an engine (docs/design/storage.md).
 //!
 //! A small commit is durable as soon as it is appended to a journal file, which costs one fsync of a page or two. A
 //! background checkpoint later writes the rows of many commits to the engine in one transaction.

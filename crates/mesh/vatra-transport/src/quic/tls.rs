@@ -80,7 +80,7 @@ pub(crate) fn client_config(
     identity: &Identity,
     expected: Arc<KeyExpectation>,
 ) -> Arc<QuicClientConfig> {
-    // The hybrid key exchange slows the heal of a jammed or satellite link (ADR 0135).
+    // The hybrid key exchange slows the heal of a jammed or satellite link (docs/design/transport.md).
     let provider = classical_provider();
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())

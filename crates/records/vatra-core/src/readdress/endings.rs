@@ -1,7 +1,7 @@
 //! Forwarding of an ending to a copy that was readdressed concurrently.
 //!
 //! Only the owner can read both alerts, so one of its nodes repeats the ending in the copy. It carries over nothing but
-//! the status: the reason and the author were meant for the previous audience (ADR 0105).
+//! the status: the reason and the author were meant for the previous audience (docs/design/imports.md).
 
 use std::sync::Arc;
 

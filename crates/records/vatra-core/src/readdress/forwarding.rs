@@ -1,4 +1,4 @@
-//! Forwarding of a source's versions to the copies of a readdressed alert (ADR 0105).
+//! Forwarding of a source's versions to the copies of a readdressed alert (docs/design/imports.md).
 //!
 //! A copy has no external ID, so an upsert finds it through its original. The ending, the times and the removal of
 //! indicators always follow the source. Other content follows only if every reader of the copy may have it.

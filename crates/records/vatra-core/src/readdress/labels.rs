@@ -1,7 +1,8 @@
 //! Raises the labels of a readdressed alert and its copies together, because they hold the same text.
 //!
 //! A node that raises one of them raises the others in the same commit. The owner forwards a raise that has missed one,
-//! because it was concurrent with the readdressing, or because a co-writer may not edit that version (ADR 0062).
+//! because it was concurrent with the readdressing, or because a co-writer may not edit that version
+//! (docs/design/merging.md).
 
 use std::collections::BTreeMap;
 

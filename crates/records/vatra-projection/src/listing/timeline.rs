@@ -2,7 +2,7 @@
 //!
 //! Every position gets a distinct millisecond, in ascending order and never before the clock. When a clock that was
 //! ahead is set back, the dates in the future are withdrawn. They are remembered and never assigned again, so that a
-//! client that presents one as its cursor is recognised, even after that date has passed (ADR 0074).
+//! client that presents one as its cursor is recognised, even after that date has passed (docs/design/logs.md).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Notices for records that a member's removal or demotion ends or marks (ADR 0070).
+//! Notices for records that a member's removal or demotion ends or marks (docs/design/trust.md).
 //!
 //! Views reflect a charter as soon as it is applied. A scan of the stream then emits a notice for each record whose
 //! view differs from its latest event. The scan is idempotent, so its position is not stored.

@@ -1,4 +1,5 @@
-//! The parallel stage of projection: all work on a window of entries that does not depend on the store (ADR 0002).
+//! The parallel stage of projection: all work on a window of entries that does not depend on the store
+//! (docs/design/storage.md).
 //!
 //! Preparation compresses each entry, and decodes, renders and hashes each create. It is speculative: the sequential
 //! stage uses a prepared create only if its record turns out to be new, and otherwise decodes the change again.

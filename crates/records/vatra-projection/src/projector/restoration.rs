@@ -1,4 +1,4 @@
-//! Restoration of changes whose erasure or checkpoint has become void (ADR 0071).
+//! Restoration of changes whose erasure or checkpoint has become void (docs/design/erasure.md).
 //!
 //! The commit that stores the smaller ledger also records the affected entries. Those are then applied again, as if they
 //! had just arrived; changes that were never hidden are duplicates and have no effect. Entries whose bytes are gone are

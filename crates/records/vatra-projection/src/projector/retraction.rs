@@ -1,11 +1,12 @@
-//! Retraction of changes that lie past the point at which a cutoff ends their log (ADR 0070).
+//! Retraction of changes that lie past the point at which a cutoff ends their log (docs/design/trust.md).
 //!
 //! When a charter ends a log, the log is scanned from that point, and every record with a change past the end is
 //! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small
 //! and a crash loses no work. Subscribers receive a retraction for every affected change that had an event.
 //! If a later charter raises the end, the same scan applies the entries that have become valid again.
 //!
-//! A quarantine is a local end of an origin's logs, and its start and its release use the same scan (ADR 0100).
+//! A quarantine is a local end of an origin's logs, and its start and its release use the same scan
+//! (docs/design/trust.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,5 @@
-//! Projection of withdrawals, which tell consumers to drop an erased record that this store may never have had (ADR 0103).
+//! Projection of withdrawals, which tell consumers to drop an erased record that this store may never have had
+//! (docs/design/delivery.md).
 //!
 //! Nothing proves that the author owned a record that no longer exists. A withdrawal therefore has no effect on any record
 //! that this node knows to be another member's, and a record that arrives later replaces its placeholder.

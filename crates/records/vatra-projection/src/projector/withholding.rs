@@ -1,4 +1,5 @@
-//! Projection of the changes that a quarantine withholds. They are not merged, but may restrict their record (ADR 0100).
+//! Projection of the changes that a quarantine withholds. They are not merged, but may restrict their record
+//! (docs/design/trust.md).
 
 use std::sync::Arc;
 

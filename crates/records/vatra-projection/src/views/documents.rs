@@ -1,4 +1,5 @@
-//! Document rows of edited records, and rebuilding a record from its changes when its rows are unusable (ADR 0098).
+//! Document rows of edited records, and rebuilding a record from its changes when its rows are unusable
+//! (docs/design/merging.md).
 //!
 //! The document row holds the record's digest item and the header of its snapshot. The segments of the snapshot are
 //! separate rows. All rows of a sealed record are encrypted with the same content key.

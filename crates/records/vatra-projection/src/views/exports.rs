@@ -1,4 +1,5 @@
-//! What the revisions of an alert have exported, and the residue of it that survives an erasure (ADR 0082).
+//! What the revisions of an alert have exported, and the residue of it that survives an erasure
+//! (docs/design/outputs.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Incremental replay of a record's history into the inventory of its exports (ADR 0082).
+//! Incremental replay of a record's history into the inventory of its exports (docs/design/outputs.md).
 //!
 //! The replays of large alerts stay in a least-recently-used cache. One is continued only if the steps that it has taken
 //! begin the history in the reader's snapshot, so the cache needs no invalidation. Clearance is applied to the result.

@@ -1,4 +1,4 @@
-//! Application of the charter to the views of records whose owner was removed or demoted (ADR 0070).
+//! Application of the charter to the views of records whose owner was removed or demoted (docs/design/trust.md).
 
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_schema::view::View;

@@ -1,4 +1,4 @@
-//! Index of tombstones, and their effect on the views of imported alerts (ADR 0105).
+//! Index of tombstones, and their effect on the views of imported alerts (docs/design/imports.md).
 //!
 //! An index row only locates a tombstone and dates its arrival. Its content is read from its entry, so sealing and
 //! revocation apply to it.

@@ -1,4 +1,4 @@
-//! Tombstones: the changes that remain of imported records after their pruning or erasure (ADR 0105).
+//! Tombstones: the changes that remain of imported records after their pruning or erasure (docs/design/imports.md).
 
 use vatra_protocol::audience::Audience;
 use vatra_protocol::control::{EncodeResult, KEY_TYPE, Writer};

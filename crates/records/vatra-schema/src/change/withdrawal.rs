@@ -1,4 +1,5 @@
-//! Withdrawals: what the consumers of feeds and streams need in order to drop an erased record (ADR 0103).
+//! Withdrawals: what the consumers of feeds and streams need in order to drop an erased record
+//! (docs/design/delivery.md).
 //!
 //! `docs/reference/protocol.md`, section 3.2, specifies the encoding.
 

@@ -1,4 +1,4 @@
-//! Division of a create or an edit of an alert that exceeds the size of one change (ADR 0080).
+//! Division of a create or an edit of an alert that exceeds the size of one change (docs/design/merging.md).
 //!
 //! The first change has what a desk needs in order to act. The others follow it, and translations that no page shows come
 //! last, so that they can travel in a lower class. A change has no ID before it is signed, so the changes of one request

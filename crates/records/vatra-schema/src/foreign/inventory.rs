@@ -1,4 +1,4 @@
-//! Inventory of everything that the revisions of an alert have exported (ADR 0082).
+//! Inventory of everything that the revisions of an alert have exported (docs/design/outputs.md).
 //!
 //! The consumers of feeds merge what they receive. An element that is gone must be withdrawn by its UUID, and an element
 //! gets a new version exactly when it changes. [`Replay`] derives both from the alert's operations.

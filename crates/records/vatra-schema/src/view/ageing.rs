@@ -1,4 +1,4 @@
-//! The dates from which indicators age, and their upper bound for a whole record (ADR 0104).
+//! The dates from which indicators age, and their upper bound for a whole record (docs/design/outputs.md).
 
 use vatra_protocol::time::WallMs;
 

@@ -1,4 +1,4 @@
-//! What is urgent for people, and which changes they must acknowledge again (ADR 0113).
+//! What is urgent for people, and which changes they must acknowledge again (docs/design/attention.md).
 
 use std::borrow::Cow;
 

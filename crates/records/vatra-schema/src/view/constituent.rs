@@ -1,4 +1,4 @@
-//! The form in which an outside organisation receives an alert: without people and responses (ADR 0134).
+//! The form in which an outside organisation receives an alert: without people and responses (docs/design/access.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The effect of a member's removal or demotion on the views of its records (ADR 0070).
+//! The effect of a member's removal or demotion on the views of its records (docs/design/trust.md).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Delivery of urgent events ahead of a backlog (guarantee P9, ADR 0119).
+//! Delivery of urgent events ahead of a backlog (guarantee P9, docs/design/delivery.md).
 //!
 //! Each authoring member has four queues of urgent events, each newest first. The backlog is one more queue, oldest
 //! first. The queue that was served longest ago goes next, so no flood can starve another queue.

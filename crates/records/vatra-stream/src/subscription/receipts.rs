@@ -1,4 +1,5 @@
-//! A record of what one connection has been sent and has acknowledged, which other tasks can read (ADR 0119).
+//! A record of what one connection has been sent and has acknowledged, which other tasks can read
+//! (docs/design/delivery.md).
 //!
 //! Events are delivered out of order, so progress is a set of positions. Resumption and lateness both read that set, and
 //! the order of delivery affects only latency.

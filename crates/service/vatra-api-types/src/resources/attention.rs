@@ -1,4 +1,4 @@
-//! The attention list: what the people of a member must read or act on (ADR 0113).
+//! The attention list: what the people of a member must read or act on (docs/design/attention.md).
 
 use std::collections::BTreeMap;
 

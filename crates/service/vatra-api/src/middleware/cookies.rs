@@ -1,7 +1,7 @@
 //! Cookies (RFC 6265), and the console's session secret, which is split between a cookie and the browser's storage.
 //!
 //! A page opens the console in a new tab, so all tabs must share a session. Neither place would be safe alone: a script
-//! can read the storage, and every port of the host receives the cookie. See ADR 0110.
+//! can read the storage, and every port of the host receives the cookie. See docs/design/access.md.
 
 use axum::http::header::{COOKIE, HeaderMap, ORIGIN};
 use vatra_protocol::Sha256;

@@ -2,7 +2,8 @@
 //!
 //! The node keeps no state for a sign-in in progress, so unauthenticated clients cannot fill a table. The browser holds
 //! a random secret in a cookie, and the `state`, the `nonce` and the PKCE verifier are all derived from that secret.
-//! Afterwards, [`revalidation`] asks the provider regularly whether the person still has access. See ADR 0110.
+//! Afterwards, [`revalidation`] asks the provider regularly whether the person still has access. See
+//! docs/design/access.md.
 
 mod id_token;
 pub(crate) mod revalidation;

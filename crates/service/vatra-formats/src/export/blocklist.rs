@@ -1,4 +1,4 @@
-//! Blocklists for firewalls, resolvers and IntelMQ (ADR 0104).
+//! Blocklists for firewalls, resolvers and IntelMQ (docs/design/outputs.md).
 //!
 //! | Step | Type | Result |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Quarantine and release of origins (ADR 0100).
+//! Quarantine and release of origins (docs/design/trust.md).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

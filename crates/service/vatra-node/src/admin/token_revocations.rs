@@ -1,4 +1,4 @@
-//! Revocation of a token, or of the sessions of a person, at every node of the site (ADR 0110).
+//! Revocation of a token, or of the sessions of a person, at every node of the site (docs/design/access.md).
 
 use vatra_api_types::{ServiceError, ServiceErrorKind, TokenRevocation};
 use vatra_config::{ApiConfig, SSO_PREFIX, revocation_key};

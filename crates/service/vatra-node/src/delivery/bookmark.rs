@@ -1,8 +1,8 @@
 //! The saved progress of a sink, a pager or a named subscription, and its encoding in the site's state.
 //!
 //! The site format is fixed, so everything but the cursors is in one JSON object, the *report*. Its member `handover` has
-//! what the next node needs to continue (ADR 0124). Version 0.1.0 drops that member whenever it saves progress, but copies
-//! it into a new generation, even for a replay. The member therefore names its generation.
+//! what the next node needs to continue (docs/design/delivery.md). Version 0.1.0 drops that member whenever it saves
+//! progress, but copies it into a new generation, even for a replay. The member therefore names its generation.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! When a record sink saves, settles or restores its progress (ADRs 0120 and 0124). This module does no I/O and reads no
-//! clock.
+//! When a record sink saves, settles or restores its progress (docs/design/delivery.md). This module does no I/O and
+//! reads no clock.
 
 use std::sync::Arc;
 use std::time::Duration;

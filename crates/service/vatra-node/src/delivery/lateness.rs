@@ -1,4 +1,4 @@
-//! Measurement of how long urgent events wait for each sink, pager and named subscription (ADR 0111).
+//! Measurement of how long urgent events wait for each sink, pager and named subscription (docs/design/health.md).
 //!
 //! The health check measures, and the delivering tasks only leave evidence of their progress. A task that hangs or never
 //! starts leaves none, so its events wait.

@@ -1,4 +1,4 @@
-//! When a sink repairs its receiver's copy, because a lagging node may have overwritten it (ADR 0120).
+//! When a sink repairs its receiver's copy, because a lagging node may have overwritten it (docs/design/delivery.md).
 //!
 //! Each partition of a site has its own deliverer, and a node can send an old state just before it yields or dies. A
 //! change is *settled* once it is delivered and every node stores it, because no node can then send a state without it.

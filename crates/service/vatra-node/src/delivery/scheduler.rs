@@ -2,7 +2,7 @@
 //! selected.
 //!
 //! Alerts must never wait for a quorum, so each partition of a site selects its own node. A receiver may then get
-//! duplicate events (ADR 0101).
+//! duplicate events (docs/design/delivery.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

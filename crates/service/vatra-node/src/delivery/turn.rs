@@ -1,4 +1,4 @@
-//! When a node that fails to deliver a sink, or to poll a source, lets a sibling try (ADR 0111).
+//! When a node that fails to deliver a sink, or to poll a source, lets a sibling try (docs/design/health.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The attention list (ADR 0113).
+//! The attention list (docs/design/attention.md).
 //!
 //! The items of an alert are derived from replicated state, so all nodes of a member agree on them and they survive a
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.

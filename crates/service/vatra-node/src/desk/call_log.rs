@@ -1,4 +1,4 @@
-//! The telephone calls that a desk has recorded, and which numbers they have tried (ADR 0132).
+//! The telephone calls that a desk has recorded, and which numbers they have tried (docs/design/attention.md).
 //!
 //! The log is read from the notes, so it is the same at every node of the member.
 

@@ -1,4 +1,4 @@
-//! The number that a recorded call has dialled (ADR 0132).
+//! The number that a recorded call has dialled (docs/design/attention.md).
 //!
 //! A note must not have the number, because its label can be lower than the contact's, and it outlives an erasure. It
 //! therefore names the contact and the operation that wrote the number.

@@ -1,4 +1,4 @@
-//! The incremental index behind the attention list and the duty report (ADR 0113).
+//! The incremental index behind the attention list and the duty report (docs/design/attention.md).
 //!
 //! A changed alert enters a queue. It leaves when a request finds that nothing about it is open, so a request costs what
 //! is open and not what is stored.

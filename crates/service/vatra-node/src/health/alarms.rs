@@ -1,4 +1,5 @@
-//! The tokens that send notifications to the webhook of Alertmanager, and the rule that reports their refusals (ADR 0111).
+//! The tokens that send notifications to the webhook of Alertmanager, and the rule that reports their refusals
+//! (docs/design/health.md).
 //!
 //! A refusal belongs to a group of alarms, because Alertmanager retries each group separately: that one group is accepted
 //! says nothing about another. Messages quote nothing from a request, because every token can read them.

@@ -1,4 +1,4 @@
-//! The findings of the latest health check, and what follows from them (ADR 0111).
+//! The findings of the latest health check, and what follows from them (docs/design/health.md).
 //!
 //! Readiness, stream checkpoints, the selection of the delivering node and the desk's items about the site all read
 //! them here. Reading needs neither the disk nor the driver, because either may be what has failed.

@@ -1,4 +1,4 @@
-//! Diagnostic rules for stored state and site messages that this version cannot read (ADR 0114).
+//! Diagnostic rules for stored state and site messages that this version cannot read (docs/design/formats.md).
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The outcomes of notifications from Alertmanager, kept across restarts and shared with the siblings (ADR 0111).
+//! The outcomes of notifications from Alertmanager, kept across restarts and shared with the siblings
+//! (docs/design/health.md).
 //!
 //! Any node of a site may refuse a notification, and any other may run the pager. Each node therefore merges the copies
 //! of its siblings into its own, which needs neither a quorum nor a working store.

@@ -1,4 +1,4 @@
-//! The erasure of an alert that its source has restricted, by a poll or by the desk (ADR 0105).
+//! The erasure of an alert that its source has restricted, by a poll or by the desk (docs/design/imports.md).
 //!
 //! Unlike other erasures, it does not bar the item. What the source still allows, now or later, is imported as a successor
 //! with the [edits](KeptEdits) of people.

@@ -1,4 +1,4 @@
-//! The submissions of a source when another node of the site takes over its polls (ADR 0105).
+//! The submissions of a source when another node of the site takes over its polls (docs/design/imports.md).
 //!
 //! Only the polling node learns that an item has changed, was restricted or is gone. It therefore reads again what waits
 //! at its predecessor, which then discards its own submissions.

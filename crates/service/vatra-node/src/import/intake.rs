@@ -1,4 +1,5 @@
-//! The connection between a poll and the pipeline, and the rules for items that a source no longer lists (ADR 0105).
+//! The connection between a poll and the pipeline, and the rules for items that a source no longer lists
+//! (docs/design/imports.md).
 //!
 //! A problem with one item is reported and does not stop the source. A problem with the node, such as a full disk, fails
 //! the poll, so that the item is offered again.

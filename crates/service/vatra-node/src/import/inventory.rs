@@ -1,4 +1,4 @@
-//! The file in which the polling node keeps the inventory of a source (ADR 0105).
+//! The file in which the polling node keeps the inventory of a source (docs/design/imports.md).
 //!
 //! The file is a cache. Without it, the inventory is rebuilt from the source's alerts.
 

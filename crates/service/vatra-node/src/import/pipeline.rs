@@ -1,4 +1,4 @@
-//! The import pipeline: plans the items of a document, writes them, and reports each outcome (ADR 0105).
+//! The import pipeline: plans the items of a document, writes them, and reports each outcome (docs/design/imports.md).
 //!
 //! Unrelated items form a wave, which needs one lookup and shares its commits.
 

@@ -1,4 +1,4 @@
-//! The decision what an imported item changes, given the alerts that hold it or its relatives (ADR 0105).
+//! The decision what an imported item changes, given the alerts that hold it or its relatives (docs/design/imports.md).
 //!
 //! This module does no I/O. The core checks every write again, and merges it with local edits.
 

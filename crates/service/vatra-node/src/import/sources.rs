@@ -1,4 +1,4 @@
-//! The site's sources: changes to them, and their status (ADR 0105).
+//! The site's sources: changes to them, and their status (docs/design/imports.md).
 //!
 //! A source is stored, authenticated and assigned to a node like a sink.
 

@@ -1,4 +1,4 @@
-//! Lookup of the alerts that have stood for one item, one after the other (ADR 0105).
+//! Lookup of the alerts that have stood for one item, one after the other (docs/design/imports.md).
 //!
 //! An ended alert stays ended, so a polled item gets a new one when it returns to its source, when the readers of the
 //! source change, and when its alert is erased as restricted. Each such *generation* has one more [`RELISTED_SUFFIX`].

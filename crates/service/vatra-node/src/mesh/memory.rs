@@ -1,4 +1,4 @@
-//! What the desk remembers about other members across a restart (ADR 0129).
+//! What the desk remembers about other members across a restart (docs/design/trust.md).
 //!
 //! This only spares telephone calls. It is no evidence for pruning, erasure or revocation, because a node may have restored
 //! a backup since its last report.

@@ -24,7 +24,7 @@ pub(super) enum Durability {
 pub(super) struct Files {
     record: PathBuf,
     alive: PathBuf,
-    /// Whether the record could not be read, and therefore must not be replaced (ADR 0114).
+    /// Whether the record could not be read, and therefore must not be replaced (docs/design/formats.md).
     is_unreadable: bool,
 }
 

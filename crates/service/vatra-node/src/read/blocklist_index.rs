@@ -1,4 +1,4 @@
-//! The in-memory index from which blocklists are served (ADR 0104).
+//! The in-memory index from which blocklists are served (docs/design/outputs.md).
 //!
 //! It is built on first use and updated on demand. An update compares a fingerprint of each segment's rows with the
 //! listing, and reads only the alerts that have changed. Old alerts have their own segments, which are built only for a

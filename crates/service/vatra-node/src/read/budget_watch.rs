@@ -1,4 +1,4 @@
-//! Background review of the blocklist budgets, for the attention list and the status (ADR 0104).
+//! Background review of the blocklist budgets, for the attention list and the status (docs/design/outputs.md).
 //!
 //! Ranking the values of a member that is over budget takes time in proportion to their number, and any change can alter
 //! the result. Requests therefore read the result of the latest review.

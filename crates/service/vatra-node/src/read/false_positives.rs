@@ -1,4 +1,4 @@
-//! The index of this member's reports of false positives (ADR 0104).
+//! The index of this member's reports of false positives (docs/design/outputs.md).
 //!
 //! While an alert is visible, our response to it says which reports are in force. Once it is erased, pruned or withheld,
 //! their [notes](note) do.

@@ -1,4 +1,4 @@
-//! Lookup of this member's alerts by the imported items that they hold (ADR 0105).
+//! Lookup of this member's alerts by the imported items that they hold (docs/design/imports.md).
 //!
 //! The index is in memory and holds only fingerprints. It is built by the first import that needs it, and each lookup
 //! adds the alerts that have changed since the previous one.

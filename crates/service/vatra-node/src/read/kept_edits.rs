@@ -1,4 +1,4 @@
-//! What people have decided about a polled alert, in a form that its successors can take over (ADR 0105).
+//! What people have decided about a polled alert, in a form that its successors can take over (docs/design/imports.md).
 //!
 //! An erasure deletes the edits with the alert, and its item may return months later. They are therefore kept in desk notes,
 //! whose IDs derive from a key, such as that alert's ID. The notes are active, so they are never pruned. They hold no text, because any

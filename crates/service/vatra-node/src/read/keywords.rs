@@ -1,4 +1,4 @@
-//! Evaluation of the conditions that summaries cannot decide, without reading the history (ADR 0122).
+//! Evaluation of the conditions that summaries cannot decide, without reading the history (docs/design/outputs.md).
 //!
 //! The search index decides them for every alert that has not changed since it was indexed. Only the other records are
 //! read, so the result is exact however far the index lags.

@@ -1,5 +1,5 @@
-//! The state of imported alerts that approach the limits of a record (ADR 0123). No read returns content, so none is
-//! audited.
+//! The state of imported alerts that approach the limits of a record (docs/design/imports.md). No read returns content,
+//! so none is audited.
 
 use std::collections::BTreeMap;
 

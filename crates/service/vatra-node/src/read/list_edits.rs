@@ -1,4 +1,4 @@
-//! What people have decided about the values of a polled list, in all alerts that it has had (ADR 0123).
+//! What people have decided about the values of a polled list, in all alerts that it has had (docs/design/imports.md).
 //!
 //! The results are the input of an import, and are not audited.
 

@@ -1,4 +1,4 @@
-//! The addresses of the names that the site depends on, which the blocklists must not list (ADR 0104).
+//! The addresses of the names that the site depends on, which the blocklists must not list (docs/design/outputs.md).
 //!
 //! Names are resolved when a blocklist is requested, so a node that serves none sends no queries. The answers are saved,
 //! because after a restart the resolver may be down, or its answer may lack an address that is still in use.

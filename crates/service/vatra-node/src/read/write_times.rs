@@ -1,4 +1,4 @@
-//! The times at which undated indicators were written, from which they age (ADR 0104).
+//! The times at which undated indicators were written, from which they age (docs/design/outputs.md).
 //!
 //! A view has only the time of its last edit, which may concern another field or another indicator.
 

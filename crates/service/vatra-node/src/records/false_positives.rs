@@ -1,4 +1,5 @@
-//! Reports of false positives: the notes with which they outlive their alerts, and their withdrawal (ADR 0104).
+//! Reports of false positives: the notes with which they outlive their alerts, and their withdrawal
+//! (docs/design/outputs.md).
 
 use std::sync::Arc;
 use std::time::Duration;

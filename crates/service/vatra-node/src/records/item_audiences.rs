@@ -1,4 +1,4 @@
-//! The audience of an item that has an external ID (ADR 0129).
+//! The audience of an item that has an external ID (docs/design/trust.md).
 //!
 //! A record's ID depends on its audience, and the meaning of `@all` or a group on the charter. An item keeps its audience
 //! when members join or leave, so that its next version finds the same record.

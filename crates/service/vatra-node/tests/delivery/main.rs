@@ -1,4 +1,4 @@
-//! Delivery, polling and exports by whole nodes in paused time (ADR 0124).
+//! Delivery, polling and exports by whole nodes in paused time (docs/design/delivery.md).
 //!
 //! Only the links between the nodes and the disks of their stores are simulated. Sinks reach their receivers through
 //! loopback sockets.

@@ -1,4 +1,4 @@
-//! Admission control for the audit log: deduplication and per-actor budgets (ADR 0091).
+//! Admission control for the audit log: deduplication and per-actor budgets (docs/design/access.md).
 //!
 //! Every actor has its own accounts, so no client can use up the budget or the queue space of another. An event that
 //! is not admitted is counted, and the counts are logged as `omitEvents`. This module does no I/O and reads no clock.

@@ -1,4 +1,4 @@
-//! The log heads and statements of a store, from which cutoffs are drafted (ADR 0070).
+//! The log heads and statements of a store, from which cutoffs are drafted (docs/design/trust.md).
 
 use std::collections::BTreeMap;
 

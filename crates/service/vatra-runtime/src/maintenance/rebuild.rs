@@ -1,4 +1,4 @@
-//! Replacement of a stopped node's store by a rebuilt one (ADR 0096).
+//! Replacement of a stopped node's store by a rebuilt one (docs/design/storage.md).
 //!
 //! The new store is built next to the present one, which is only read, and the two are then exchanged. After a crash at
 //! any point, [`clean_up_rebuild`] leaves exactly one of them in place.

@@ -1,4 +1,5 @@
-//! Conversion of a reading node to a relay: removal of everything that reveals restricted records (ADR 0101).
+//! Conversion of a reading node to a relay: removal of everything that reveals restricted records
+//! (docs/design/delivery.md).
 
 use std::{fs, io};
 

@@ -1,6 +1,7 @@
 //! Scan for entries of revoked keys that lie past the valid end of their logs.
 //!
-//! Such entries arrived before the revocation. They are kept as evidence (ADR 0070) and must be reported to operators.
+//! Such entries arrived before the revocation. They are kept as evidence (docs/design/trust.md) and must be reported to
+//! operators.
 
 use std::collections::BTreeSet;
 

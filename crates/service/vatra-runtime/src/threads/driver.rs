@@ -101,7 +101,7 @@ pub enum DriverInput {
     EndRecovery(oneshot::Sender<bool>),
 }
 
-/// Access to all records, regardless of any caller's clearance (ADR 0091).
+/// Access to all records, regardless of any caller's clearance (docs/design/access.md).
 ///
 /// A node has only one such value, which cannot be cloned or obtained from a [`DriverHandle`]. Its owner must apply the
 /// scope of each caller.

@@ -40,7 +40,7 @@ use crate::startup::{fence_path, open_waiting_for_lock, start_core, start_worker
 use crate::threads::site::SiteHost;
 use crate::threads::site::outage_exchange::OutageExchange;
 
-/// The network and the disk on which a node runs (ADR 0124).
+/// The network and the disk on which a node runs (docs/design/delivery.md).
 pub struct Platform {
     /// The transport.
     pub mesh: Mesh,

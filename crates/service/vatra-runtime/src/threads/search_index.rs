@@ -1,4 +1,4 @@
-//! The state that searches share with the indexing thread (ADR 0079).
+//! The state that searches share with the indexing thread (docs/design/outputs.md).
 
 mod indexer;
 mod sealed_file;

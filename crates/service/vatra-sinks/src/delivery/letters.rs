@@ -1,4 +1,4 @@
-//! The records that wait aside, so that they block no others (ADR 0128).
+//! The records that wait aside, so that they block no others (docs/design/delivery.md).
 //!
 //! A *letter* has the positions of a record's waiting events, and no message: each retry reads the store, so it obeys
 //! erasure and labels.

@@ -1,4 +1,4 @@
-//! What a sink does after a failure (ADR 0128). This module does no I/O and reads no clock.
+//! What a sink does after a failure (docs/design/delivery.md). This module does no I/O and reads no clock.
 //!
 //! A failed message holds back only its own record, and the sink offers other records at a bounded rate. *Blame* decides
 //! reports and retry times, but never what is kept.

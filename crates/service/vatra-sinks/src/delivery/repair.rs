@@ -1,4 +1,5 @@
-//! Repair of a receiver's copy, which a lagging sibling may have overwritten with older states (ADR 0120).
+//! Repair of a receiver's copy, which a lagging sibling may have overwritten with older states
+//! (docs/design/delivery.md).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

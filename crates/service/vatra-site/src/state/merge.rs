@@ -1,4 +1,4 @@
-//! Merging of site states as a state-based CRDT (ADR 0060).
+//! Merging of site states as a state-based CRDT (docs/design/sites.md).
 //!
 //! Raft orders the commands within one group, but a site outlives its groups: nodes are restored, disks are replaced,
 //! and separately created groups merge. Every item therefore has a version, and a merge keeps the higher one.

@@ -1,4 +1,5 @@
-//! Quarantine rules: a last-writer-wins register for each origin whose entries the site withholds (ADR 0100).
+//! Quarantine rules: a last-writer-wins register for each origin whose entries the site withholds
+//! (docs/design/trust.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The API credentials that a site has revoked: two bounded, grow-only maps (ADR 0110).
+//! The API credentials that a site has revoked: two bounded, grow-only maps (docs/design/access.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The CAP messages that make up an alert, as its timeline records them (ADR 0105).
+//! The CAP messages that make up an alert, as its timeline records them (docs/design/imports.md).
 //!
 //! The timeline is replicated and only grows, so any node of the member can tell which alerts a message continues.
 

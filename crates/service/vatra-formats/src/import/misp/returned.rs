@@ -1,4 +1,5 @@
-//! Recognition of the events that MISP or IntelMQ has pulled from a feed of the importing federation (ADR 0082).
+//! Recognition of the events that MISP or IntelMQ has pulled from a feed of the importing federation
+//! (docs/design/outputs.md).
 
 use serde_json::value::RawValue;
 

@@ -1,4 +1,4 @@
-//! The hold on pages while a node catches up after its start (ADR 0113).
+//! The hold on pages while a node catches up after its start (docs/design/attention.md).
 //!
 //! An old alert can arrive before its acknowledgement, so an item whose cause predates the start opens no page until the
 //! prioritised entries of the peers have arrived. A hold that lasts is itself an item, so that it is no silent failure.

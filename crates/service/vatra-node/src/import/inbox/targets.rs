@@ -207,7 +207,8 @@ impl Targets {
             .map_err(forbidden_field)
     }
 
-    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0091).
+    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use
+    /// (docs/design/access.md).
     fn check_reviewer_clearance(&self, alert: &AlertView) -> Result<(), ServiceError> {
         if self.reviewer.is_cleared_for(alert.tlp) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The safeguards of a polled list, whose shards arrive together (ADR 0123).
+//! The safeguards of a polled list, whose shards arrive together (docs/design/imports.md).
 
 mod division;
 mod edits;

@@ -1,4 +1,4 @@
-//! What a poll does about content that its source has restricted after it was published (ADR 0105).
+//! What a poll does about content that its source has restricted after it was published (docs/design/imports.md).
 //!
 //! A label is raised if the source permits the readers of the alert. Otherwise, only an erasure hides the content. The
 //! poll erases only for a TLP level that the source states in a newer version, and within bounds. In every other case,

@@ -1,4 +1,5 @@
-//! The choice of an imported item's audience: the requested one, or a narrower one that the item already has (ADR 0129).
+//! The choice of an imported item's audience: the requested one, or a narrower one that the item already has
+//! (docs/design/trust.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

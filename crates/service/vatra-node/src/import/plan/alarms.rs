@@ -1,4 +1,4 @@
-//! The alarms of Alertmanager. The status of a notification decides what it does (ADR 0105).
+//! The alarms of Alertmanager. The status of a notification decides what it does (docs/design/imports.md).
 //!
 //! An ended alert stays ended, so each occurrence of an alarm is a new alert. An occurrence lasts until its source
 //! resolves it, falls silent, or reports a much later start. If a person has ended, erased, readdressed or relabelled its alert, the notifications

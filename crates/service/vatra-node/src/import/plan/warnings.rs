@@ -1,4 +1,5 @@
-//! Application of CAP messages, which can update, split, join and end warnings, and arrive in any order (ADR 0105).
+//! Application of CAP messages, which can update, split, join and end warnings, and arrive in any order
+//! (docs/design/imports.md).
 
 use std::sync::Arc;
 

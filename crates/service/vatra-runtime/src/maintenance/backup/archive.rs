@@ -1,4 +1,5 @@
-//! The backup format: a tar archive of a node directory, compressed with zstd and encrypted with age (ADR 0096).
+//! The backup format: a tar archive of a node directory, compressed with zstd and encrypted with age
+//! (docs/design/storage.md).
 //!
 //! The archive ends with a manifest that lists the hash of every other file, and the node key's signature of it. age
 //! alone would detect damage but not forgery, because anybody who knows a recipient can encrypt a file to it.

@@ -7,7 +7,8 @@ use vatra_replica::Replica;
 use vatra_seal::Readers;
 use vatra_store::{Health, ReadError};
 
-/// The core without its records, which only [`UnscopedRecords`](super::UnscopedRecords) gives access to (ADR 0091).
+/// The core without its records, which only [`UnscopedRecords`](super::UnscopedRecords) gives access to
+/// (docs/design/access.md).
 ///
 /// Each method calls the one of the same name of [`NodeCore`].
 #[derive(Clone, Copy)]

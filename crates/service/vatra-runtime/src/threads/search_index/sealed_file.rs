@@ -1,4 +1,5 @@
-//! The encrypted copy of the index of sealed alerts, which saves a start from decoding all of them (ADR 0079).
+//! The encrypted copy of the index of sealed alerts, which saves a start from decoding all of them
+//! (docs/design/outputs.md).
 //!
 //! The copy may be older than the index, because the indexer compares every document with its list row after loading it.
 

@@ -1,4 +1,4 @@
-//! What a new shard takes over from the alert whose values it receives (ADR 0123).
+//! What a new shard takes over from the alert whose values it receives (docs/design/imports.md).
 //!
 //! The readers, the label and the other decisions about that alert are [kept](crate::read::KeptEdits) for the new item, like
 //! those of an erased alert for its successor.

@@ -1,4 +1,5 @@
-//! Repetition of people's edits in the alert to which a value moves when its list is divided, renewed or gets other readers (ADR 0123).
+//! Repetition of people's edits in the alert to which a value moves when its list is divided, renewed or gets other
+//! readers (docs/design/imports.md).
 //!
 //! An edited value is left out of the import, so that it is never blocked in between. Afterwards it is written as a
 //! person's edit, so that the new alert no longer depends on the earlier one. Each poll derives both steps from the
