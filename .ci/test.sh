@@ -51,10 +51,11 @@ quick() {
   run_tests --test lab -- "${quick_process_tests[@]}"
 }
 
-rest() {
-  run_tests --tests -- --ignored
+process_tests() {
   run_tests --test lab -- $(printf -- '--skip %s ' "${quick_process_tests[@]}")
+}
 
+simulator_tests() {
   # This step also replaces target/debug/vatra-chaos with the optimised program, which runs the seeds.
   run_tests "${simulator[@]}" --test sim --test scenarios
 
@@ -63,6 +64,38 @@ rest() {
   commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
   first=$((16#${commit:0:7} % (500 - seeds + 1)))
   run_seeds "$first..$((first + seeds))" --kept chaos-tests/seeds
+}
+
+# The process tests wait for much of their time, and the simulator's results do not depend on how fast it runs. It
+# therefore runs beside them, at the lowest priority.
+simulator_beside_process_tests() {
+  local output=$out/test-simulator.log simulation
+
+  # Cargo compiles under a lock, for which the process tests would have to wait.
+  "${cargo[@]}" test "${build[@]}" --no-run --test lab --test sim --test scenarios
+  (
+    renice -n 19 -p "$BASHPID" >/dev/null
+    log=/dev/null failed_steps=()
+    simulator_tests
+    [ "${#failed_steps[@]}" -eq 0 ]
+  ) >"$output" 2>&1 &
+  simulation=$!
+
+  process_tests
+  wait "$simulation" || failed_steps+=("the simulator's tests or seeds")
+  tee -a "$log" <"$output"
+}
+
+rest() {
+  run_tests --tests -- --ignored
+
+  # With two builds, that of the simulator would replace programs that the process tests are running.
+  if [ -n "${VATRA_TEST_OPTIMISED:-}" ]; then
+    simulator_beside_process_tests
+  else
+    process_tests
+    simulator_tests
+  fi
 }
 
 # Adds up the results that the test runners have reported with the word $1.
