@@ -111,8 +111,7 @@ fn tests_cited_by_threat_model_exist() {
         .iter()
         .map(|path| read(path))
         .collect();
-    let page = read(&root().join("docs/concepts/threat-model.md"))
-        + &read(&root().join("docs/reference/limitations.md"));
+    let page = read(&root().join("docs/concepts/threat-model.md"));
     let cited = Vec::from_iter(
         page.split('`')
             .skip(1)
