@@ -317,6 +317,7 @@ def paging():
     gateway = http.server.HTTPServer(("127.0.0.1", 0), Gateway)
     threading.Thread(target=gateway.serve_forever, daemon=True).start()
     topic = f"http://127.0.0.1:{gateway.server_port}/duty"
+    words["https://ntfy.cert.example/duty"] = topic
 
     desk = sh(
         f"vatra contact add --name Desk --role duty-officer --tlp green --json {KYIV}"
@@ -338,7 +339,9 @@ def paging():
     )
 
     play("paging.md")
-    assert pages, "the test page did not arrive"
+    for address in ("duty", "olena-7f3k"):
+        is_paged = any(json.loads(page)["topic"] == address for page in pages)
+        assert is_paged, f"no test page arrived at {address}"
     sh(f"vatra sink remove pager {KYIV}")
 
     pages.clear()
