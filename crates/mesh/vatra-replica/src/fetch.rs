@@ -2,7 +2,7 @@
 //!
 //! An entry can be missing because it was never received (`planner`), because its stored copy is corrupt (`repair`),
 //! because it arrived while the store could not be written (`unsaved`), or because it was deleted under a statement that
-//! is now void (`refetch`). See docs/internals/scheduling.md.
+//! is now void (`refetch`). See docs/design/gossip.md.
 
 mod dependencies;
 mod lag;

@@ -1,6 +1,6 @@
 //! Delivery of events to named subscriptions and sinks, whose settings and cursors the site replicates.
 //!
-//! `docs/internals/delivery.md` has a map of this module.
+//! `docs/design/delivery.md` has a map of this module.
 
 mod audit_sinks;
 mod bookmark;

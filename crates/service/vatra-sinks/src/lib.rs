@@ -2,7 +2,7 @@
 //!
 //! A sink has no queue of its own; it reads events from the store through a subscription. Delivery is at least once and in
 //! order for each record. A message that fails holds back only its own record, and is retried until the receiver accepts
-//! it. `docs/internals/delivery.md` explains the whole.
+//! it. `docs/design/delivery.md` explains the whole.
 //!
 //! This crate does not decide which node delivers or where the cursor is saved. That is the caller's responsibility.
 //!
