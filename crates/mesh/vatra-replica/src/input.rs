@@ -226,7 +226,8 @@ pub enum IncarnationReason {
     Unconfirmed,
     /// A log of the current incarnation was pruned at or beyond its head.
     Pruned,
-    /// An entry of this node's log is corrupt, and no peer has a copy or the entry announces a content key.
+    /// An entry of this node's log is corrupt, and no peer has a copy or the entry announces a content key. Or the log
+    /// has a gap.
     Corrupt,
     /// A cutoff ended this node's log, and the charter has since restored the node's right to write.
     Readmitted,

@@ -169,6 +169,12 @@ impl Replica {
             });
         }
 
+        // A log with a gap cannot be continued, and no peer need have the missing entry.
+        let own_log = self.own_log();
+        if self.logs.get(&own_log).is_some() && !self.logs.can_append(&own_log) {
+            self.begin_incarnation(IncarnationReason::Corrupt, effects);
+        }
+
         let class = readers
             .as_ref()
             .map_or(class, |readers| class_for(class, readers));

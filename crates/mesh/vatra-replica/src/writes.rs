@@ -444,6 +444,10 @@ impl Replica {
             let _ = self.restore_log(log);
         }
 
+        // The store still has the pruned entries whose grace period has not ended. They would count as lying beyond a gap.
+        self.apply_removals(effects);
+        self.remove_fully_pruned_logs();
+
         // Announce any part of the batch that did reach the disk. It is no longer pushed.
         let grown: Vec<LogId> = self
             .logs

@@ -235,7 +235,8 @@ impl Replica {
         }
     }
 
-    fn apply_removals(&mut self, effects: &mut Vec<Effect>) {
+    /// Applies the current statements to the logs, after either has changed.
+    pub(crate) fn apply_removals(&mut self, effects: &mut Vec<Effect>) {
         for log in self.logs.wake_dormant_logs() {
             self.end_log(&log);
         }
@@ -268,7 +269,7 @@ impl Replica {
         }
     }
 
-    fn remove_fully_pruned_logs(&mut self) {
+    pub(crate) fn remove_fully_pruned_logs(&mut self) {
         let closed = self
             .logs
             .iter()

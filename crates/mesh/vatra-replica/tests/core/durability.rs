@@ -96,6 +96,41 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
     assert_eq!(node.height(own), 4, "the rejected change left no gap");
 }
 
+/// Lets one write fail while the stored row of the node's log lags behind all its entries, and then publishes.
+fn publish_after_failed_write(node: &mut Node) -> Vec<Effect> {
+    for row in node.rows.values_mut() {
+        row.head = Head::EMPTY;
+    }
+    node.writes_fail = true;
+    assert_eq!(rejected(&node.publish(Class::Routine, 1)), 1);
+
+    node.writes_fail = false;
+    node.run_for(2_000);
+    node.publish(Class::Routine, 1)
+}
+
+#[test]
+fn pruned_entries_in_the_store_do_not_end_the_log_after_a_failed_write() {
+    let mut node = Node::with_charter(0, charter_with_retention());
+    node.publish(Class::Routine, 6);
+    node.prune_own_entries(2..4);
+    let log = node.replica.own_log();
+
+    assert_eq!(published(&publish_after_failed_write(&mut node)), 1);
+    assert_eq!(node.replica.own_log(), log);
+}
+
+#[test]
+fn node_with_a_gap_in_its_log_publishes_in_a_new_one() {
+    let mut node = Node::new(0);
+    node.publish(Class::Routine, 6);
+    let log = node.replica.own_log();
+    node.entries.remove(&(log, 3));
+
+    assert_eq!(published(&publish_after_failed_write(&mut node)), 1);
+    assert_ne!(node.replica.own_log(), log);
+}
+
 #[test]
 fn read_only_store_pauses_catch_up_without_spinning() {
     let mut node = Node::new(0);
