@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api_types::Identity;
 use vatra_config::{NodeConfig, revocations};
-use vatra_runtime::audit::{AuditClass, AuditEvent};
+use vatra_runtime::audit::{AuditClass, AuditEvent, LineScope};
 use vatra_runtime::bundles::Bundles;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::crash_marker;
@@ -444,6 +444,13 @@ impl NodeHandle {
     /// Queues an audit event that a request from `address` has caused. Does not block.
     pub fn audit_request(&self, event: AuditEvent, class: AuditClass, address: Option<IpAddr>) {
         self.0.context.audit().record_request(event, class, address);
+    }
+
+    /// Waits, for at most half a second, until the audit lines of `actor` in `scope` are durable.
+    pub async fn flush_audit_of(&self, actor: &str, scope: LineScope) {
+        if let Some(lines) = self.0.context.audit().pending_lines(actor, scope) {
+            lines.flush().await;
+        }
     }
 
     /// Waits, for at most half a second, until all queued audit events are durable.

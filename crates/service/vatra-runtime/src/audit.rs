@@ -25,10 +25,10 @@ use vatra_protocol::{Sha256, WallMs};
 
 pub use self::cursor::{Cursor, SavedCursor};
 pub use self::event::{AuditClass, AuditEvent, is_restricted, with_address};
-pub use self::queue::{Disclosure, Reads};
+pub use self::queue::{Disclosure, LineScope, Reads};
 pub(crate) use self::restore::restore;
 pub use self::verifier::{Verdict, Verifier};
-pub use self::writer::{AuditHealth, AuditWriter};
+pub use self::writer::{AuditHealth, AuditWriter, PendingLines};
 use crate::redaction::redact;
 
 /// Action of the lines that count the events of an actor that were not logged individually.
@@ -197,6 +197,8 @@ struct Appender {
     file_bytes: u64,
     /// The last line that this appender wrote.
     written: AuditLine,
+    /// The newest file whose name this appender has made durable.
+    synced_name: Option<PathBuf>,
     /// Number of files beyond [`FILES_MAX`] after the last append.
     excess_files: usize,
 }
@@ -207,6 +209,7 @@ impl Appender {
             dir,
             file_bytes: FILE_BYTES,
             written: AuditLine::default(),
+            synced_name: None,
             excess_files: 0,
         }
     }
@@ -236,13 +239,17 @@ impl Appender {
 
         // The record of a rotation must be durable before its file is deleted.
         let must_sync = sync || !rotations.is_empty();
+        let is_name_durable = !is_new && self.synced_name.as_ref() == Some(&path);
         let mut file = open(&path)?;
         let length = file.metadata()?.len();
         let mut write = || {
             file.write_all(&bytes)?;
             if must_sync || !self.has_room(&path) {
                 file.sync_data()?;
-                locked_dir.sync_all()?;
+                if !is_name_durable {
+                    locked_dir.sync_all()?;
+                    File::open(&self.dir)?.sync_all()?;
+                }
             }
             io::Result::Ok(())
         };
@@ -250,6 +257,10 @@ impl Appender {
             // Undo a partial write, so that a retry does not repeat lines. If that fails too, they are merely repeated.
             let _ = file.set_len(length);
             return Err(error);
+        }
+
+        if must_sync {
+            self.synced_name = Some(path);
         }
 
         // The entries are written, so a file that cannot be deleted is not an error. It is reported as an excess file.

@@ -73,6 +73,9 @@ pub struct Attempt {
 /// The result of [`SinkHost::alert_versions`] or [`SinkHost::alert_summaries`].
 pub type HistoryFuture<'a, T> = Pin<Box<dyn Future<Output = Option<Vec<T>>> + Send + 'a>>;
 
+/// The result of [`SinkHost::on_sent`].
+pub type AuditFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// What a sink needs from the node that runs it. No method has a default, so that none can be forgotten, and none may block.
 pub trait SinkHost: Send + Sync {
     /// Returns whether the sink may make its next attempt. If not, it stops with [`SinkStopReason::Closed`].
@@ -80,7 +83,9 @@ pub trait SinkHost: Send + Sync {
 
     /// Receives each record and its label before the first attempt to send an event about it. A receiver may have read an
     /// event even if it rejects it or does not respond.
-    fn on_sent(&self, record: RecordId, label: Tlp);
+    ///
+    /// The sink awaits the result before the attempt, so that the host can make its record of the disclosure durable.
+    fn on_sent(&self, record: RecordId, label: Tlp) -> Option<AuditFuture>;
 
     /// Receives the result of each page, each urgent event and each record that is set aside, and the start and end of a
     /// failure. A retry with the same result is not reported again.
@@ -193,8 +198,9 @@ impl Sink {
         }
         if let Some((alert, label)) = disclosed
             && !self.recorder.is_retry(&subject)
+            && let Some(audit) = self.host.on_sent(alert, label)
         {
-            self.host.on_sent(alert, label);
+            audit.await;
         }
 
         let started = Instant::now();

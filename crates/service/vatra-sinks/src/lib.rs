@@ -55,8 +55,8 @@ mod transport;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{
-    Attempt, AuditSink, DEAD_LETTERS_MAX, HistoryFuture, MessageHistory, Progress, Sink, SinkHost,
-    SinkStopReason,
+    Attempt, AuditFuture, AuditSink, DEAD_LETTERS_MAX, HistoryFuture, MessageHistory, Progress,
+    Sink, SinkHost, SinkStopReason,
 };
 pub use evidence::Evidence;
 pub use keys::MessageKeys;

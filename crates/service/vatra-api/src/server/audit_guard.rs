@@ -1,11 +1,13 @@
 //! Audit logging of the outcome of each request: changes and refusals. The node's reader audits the records in a response.
 
+use axum::body::{Body, HttpBody as _};
 use axum::http::StatusCode;
 use axum::response::Response;
+use futures::{StreamExt as _, stream};
 use vatra_api_types::routes::Operation;
-use vatra_api_types::{Access, Problem, Role, Route};
+use vatra_api_types::{Access, Problem, RequestClass, Role, Route};
 use vatra_protocol::RecordId;
-use vatra_runtime::audit::{AuditClass, AuditEvent, is_restricted};
+use vatra_runtime::audit::{AuditClass, AuditEvent, LineScope, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
@@ -72,11 +74,48 @@ impl<'s> AuditGuard<'s> {
         }
     }
 
-    /// Logs the outcome of the request. Malformed requests and requests for objects that do not exist are not logged.
-    ///
-    /// Successful operator and admin actions are flushed to disk before the response is sent. Other requests do not
-    /// wait for the flush.
+    /// Logs the outcome of the request, and holds back the response until the caller's lines are durable.
     pub(crate) async fn end(mut self, result: &mut Result<Response, Problem>) {
+        self.log_outcome(result).await;
+
+        // Anybody can cause anonymous lines, and health probes must not wait for them.
+        if matches!(self.route.access, Access::Open) {
+            if self.route.operation == Operation::CompleteSso && result.is_ok() {
+                self.state.node.flush_audit().await;
+            }
+            return;
+        }
+
+        let actor = self.caller.actor();
+        self.state.node.flush_audit_of(&actor, LineScope::All).await;
+
+        if let Ok(response) = result
+            && response.body().size_hint().exact().is_none()
+        {
+            let body = std::mem::take(response.body_mut());
+            *response.body_mut() = self.hold_back_chunks(body, actor);
+        }
+    }
+
+    /// Returns a body that releases each chunk of `body` when the lines that were logged to produce it are durable.
+    fn hold_back_chunks(&self, body: Body, actor: String) -> Body {
+        // An event stream only reads, so it need not wait for what other clients publish with the same token.
+        let scope = match self.route.class {
+            RequestClass::Subscription => LineScope::Reads,
+            _ => LineScope::All,
+        };
+
+        let state = (body.into_data_stream(), self.state.node.clone(), actor);
+        let chunks = stream::unfold(state, move |(mut chunks, node, actor)| async move {
+            let chunk = chunks.next().await?;
+            node.flush_audit_of(&actor, scope).await;
+            Some((chunk, (chunks, node, actor)))
+        });
+        Body::from_stream(chunks.fuse())
+    }
+
+    /// Logs the outcome of the request. Malformed requests and requests for objects that do not exist are not logged.
+    async fn log_outcome(&mut self, result: &mut Result<Response, Problem>) {
         let is_pending = std::mem::take(&mut self.is_pending);
         match result {
             Ok(response) if !response.status().is_success() => {}
@@ -106,6 +145,7 @@ impl<'s> AuditGuard<'s> {
                 }
                 self.log_action("done");
 
+                // The node logs some effects of such an action under its own name.
                 if self.requires(Role::Operator) {
                     self.state.node.flush_audit().await;
                 }

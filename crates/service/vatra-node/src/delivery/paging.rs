@@ -11,8 +11,8 @@ use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_sinks::{
-    AlertVersion, Attempt, DeskState, Evidence, HistoryFuture, MessageHistory, Pager, PagerReport,
-    Sink, SinkHost,
+    AlertVersion, Attempt, AuditFuture, DeskState, Evidence, HistoryFuture, MessageHistory, Pager,
+    PagerReport, Sink, SinkHost,
 };
 use vatra_site::{SinkTest, Standby};
 use vatra_stream::Filter;
@@ -263,8 +263,8 @@ impl SinkHost for PagerTask {
         current.is_some_and(|it| self.sink.is_trusted(&it))
     }
 
-    fn on_sent(&self, record: RecordId, label: Tlp) {
-        self.reader.audit_disclosure(record, label);
+    fn on_sent(&self, record: RecordId, label: Tlp) -> Option<AuditFuture> {
+        self.reader.audit_disclosure(record, label)
     }
 
     fn on_evidence(&self, evidence: &Evidence) {

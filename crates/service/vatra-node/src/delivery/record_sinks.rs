@@ -11,8 +11,8 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_sinks::{
-    AlertVersion, Attempt, Evidence, HistoryFuture, Progress, Sink, SinkHost, SinkKind,
-    SinkStopReason, stream_filter,
+    AlertVersion, Attempt, AuditFuture, Evidence, HistoryFuture, Progress, Sink, SinkHost,
+    SinkKind, SinkStopReason, stream_filter,
 };
 use vatra_site::{SiteState, Standby};
 use vatra_stream::{Filter, Parked, Receipts, Start, Subscription};
@@ -315,8 +315,8 @@ impl SinkHost for Host {
         !is_leaving && self.sink.is_trusted(&current)
     }
 
-    fn on_sent(&self, record: RecordId, label: Tlp) {
-        self.reader.audit_disclosure(record, label);
+    fn on_sent(&self, record: RecordId, label: Tlp) -> Option<AuditFuture> {
+        self.reader.audit_disclosure(record, label)
     }
 
     fn on_evidence(&self, evidence: &Evidence) {

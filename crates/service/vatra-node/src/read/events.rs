@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use vatra_protocol::{Position, RecordId};
-use vatra_runtime::audit::{AuditClass, AuditEvent, SUBJECTS_MAX, is_restricted};
+use vatra_runtime::audit::{AuditClass, AuditEvent, LineScope, SUBJECTS_MAX, is_restricted};
 use vatra_schema::enums::Tlp;
-use vatra_sinks::Evidence;
+use vatra_sinks::{AuditFuture, Evidence};
 use vatra_stream::{
     Backlog, Cursor, CursorError, EncodedEvent, Filter, Item, Receipts, Start, StreamError,
     SubscribeError, Subscription,
@@ -152,15 +152,23 @@ impl RecordReader {
     }
 
     /// Audits that a sink is about to send `record`, if its `label` is restricted. That may be long after it was read.
-    pub(crate) fn audit_disclosure(&self, record: RecordId, label: Tlp) {
-        if is_restricted(label) {
-            self.audit_delivery(&Evidence {
-                action: "deliver",
-                outcome: "attempted",
-                details: Vec::new(),
-                records: vec![record],
-            });
+    ///
+    /// The result completes when the line is durable.
+    pub(crate) fn audit_disclosure(&self, record: RecordId, label: Tlp) -> Option<AuditFuture> {
+        if !is_restricted(label) {
+            return None;
         }
+
+        self.audit_delivery(&Evidence {
+            action: "deliver",
+            outcome: "attempted",
+            details: Vec::new(),
+            records: vec![record],
+        });
+
+        let audit = self.catalog.context.audit();
+        let lines = audit.pending_lines(&self.caller.actor(), LineScope::All)?;
+        Some(Box::pin(lines.flush()))
     }
 
     /// Audits a result of a sink.

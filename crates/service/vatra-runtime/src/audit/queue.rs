@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use vatra_protocol::{RecordId, WallMs};
 
 pub use self::reads::Disclosure;
@@ -127,10 +127,36 @@ pub(super) struct Now {
     pub(super) wall: WallMs,
 }
 
+/// Selects some of the lines of an actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LineScope {
+    /// Those of its changes, refusals and reads.
+    All,
+    /// Only those of its [`Reads`].
+    Reads,
+}
+
+/// The actors that have lines in a batch. Counts of omitted events are left out.
+#[derive(Default)]
+pub(super) struct Actors {
+    all: HashSet<String>,
+    readers: HashSet<String>,
+}
+
+impl Actors {
+    pub(super) fn contains(&self, actor: &str, scope: LineScope) -> bool {
+        match scope {
+            LineScope::All => self.all.contains(actor),
+            LineScope::Reads => self.readers.contains(actor),
+        }
+    }
+}
+
 /// The entries that wait for the writer, in order of arrival.
 #[derive(Default)]
-struct Batch {
-    entries: Vec<Entry>,
+pub(super) struct Batch {
+    pub(super) entries: Vec<Entry>,
+    pub(super) actors: Actors,
     /// Index of the entry that collects the record ids of each actor, action, outcome and address.
     open: HashMap<(String, String, &'static str, Option<IpAddr>), usize>,
 }
@@ -144,6 +170,8 @@ impl Batch {
             outcome,
             subjects,
         } = &entry.event;
+        self.actors.all.insert(actor.clone());
+
         if !subjects.is_empty()
             && subjects
                 .iter()
@@ -269,6 +297,11 @@ impl Queue {
         self.trackers[reads.disclosure as usize].admit(reads, now, &mut self.batch);
     }
 
+    /// Returns the actors that have queued lines.
+    pub(super) fn actors(&self) -> &Actors {
+        &self.batch.actors
+    }
+
     /// Queues the summaries that are due, or all of them if `is_final`.
     pub(super) fn summarise(&mut self, now: Now, is_final: bool) {
         let summaries = self
@@ -284,7 +317,7 @@ impl Queue {
     /// Removes and returns the queued entries, and starts a new window if the current one has ended.
     ///
     /// Budgets are renewed only here, so the queue stays bounded while the writer cannot write.
-    pub(super) fn take(&mut self, now: Now) -> Vec<Entry> {
+    pub(super) fn take(&mut self, now: Now) -> Batch {
         let has_ended = now.instant >= self.window_started + WINDOW;
         self.summarise(now, has_ended);
         if has_ended {
@@ -300,7 +333,7 @@ impl Queue {
             account.queued_bytes = 0;
         }
 
-        std::mem::take(&mut self.batch).entries
+        std::mem::take(&mut self.batch)
     }
 
     /// Returns the actors that have reached a bound in this window, sorted by name.

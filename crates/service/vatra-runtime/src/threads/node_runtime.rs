@@ -252,7 +252,7 @@ impl NodeRuntime {
             suppressions: core.suppressions().clone(),
 
             scrub: Arc::new(Scrub::default()),
-            audit: AuditWriter::start(config.dir.clone())?,
+            audit: AuditWriter::start(config.dir.clone(), platform.simulated_disk.is_some())?,
             durable: watch::Sender::new(end),
             node_changes: watch::Sender::default(),
             state: watch::Sender::new(core.state()),

@@ -290,7 +290,7 @@ impl<'a> Run<'a> {
         while !batch.is_empty() {
             self.check_permission()?;
             if !offer.is_retry() {
-                self.disclose(&batch);
+                self.disclose(&batch).await;
             }
 
             let Some(refusal) = self.attempt(&mut batch).await? else {
@@ -404,7 +404,8 @@ impl<'a> Run<'a> {
     }
 
     /// Records what the receiver may learn from an attempt, even from one that fails.
-    fn disclose(&self, batch: &[Message]) {
+    async fn disclose(&mut self, batch: &[Message]) {
+        let mut audits = Vec::new();
         for message in batch {
             if message.is_retraction() {
                 self.sink.accepted.set_retracted(message.record, true);
@@ -412,8 +413,13 @@ impl<'a> Run<'a> {
             if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok())
                 && !self.sink.recorder.is_retry(&Subject::of(message))
             {
-                self.sink.host.on_sent(message.record, tlp);
+                audits.extend(self.sink.host.on_sent(message.record, tlp));
             }
+        }
+
+        // Wait only now, so that the messages of a batch share one write.
+        for audit in audits {
+            audit.await;
         }
     }
 

@@ -173,7 +173,9 @@ impl SinkHost for TestHost {
         !self.is_revoked.load(Ordering::Relaxed)
     }
 
-    fn on_sent(&self, _: RecordId, _: Tlp) {}
+    fn on_sent(&self, _: RecordId, _: Tlp) -> Option<crate::AuditFuture> {
+        None
+    }
 
     fn on_evidence(&self, _: &Evidence) {}
 

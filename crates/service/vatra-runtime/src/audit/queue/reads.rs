@@ -126,6 +126,7 @@ impl ReadTracker {
 
         if !subjects.is_empty() {
             let event = AuditEvent::done(caller.actor(), action, subjects);
+            batch.actors.readers.insert(event.actor.clone());
             batch.push(Entry {
                 at: now.wall,
                 address: caller.address(),

@@ -78,7 +78,12 @@ impl Fixture {
                 event.subjects.join(" ")
             )
         };
-        self.queue.take(self.now).into_iter().map(text).collect()
+        self.queue
+            .take(self.now)
+            .entries
+            .into_iter()
+            .map(text)
+            .collect()
     }
 
     fn take(&mut self) -> Vec<String> {

@@ -197,7 +197,7 @@ impl Run<'_> {
 
         trace(&message, None, "selected from the waiting events");
         let mut batch = [message];
-        self.disclose(&batch);
+        self.disclose(&batch).await;
         let Some(refusal) = self.attempt(&mut batch).await? else {
             return Ok(None);
         };
