@@ -11,6 +11,7 @@ use vatra_projection::pending::ChangeLocation;
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::suppression;
 use vatra_protocol::pack::Packer;
+use vatra_protocol::quarantine::QuarantineRules;
 use vatra_protocol::{CheckedEntry, MonoMs, Position, Public};
 use vatra_replica::{Batch, Now};
 
@@ -36,6 +37,8 @@ pub(crate) struct Backlog {
     pub(crate) erasure: ErasureState,
     pub(crate) deletion: DeletionState,
     pub(crate) pruning: Pruning,
+    /// The site's quarantine rules, from which those of later keys are derived.
+    pub(crate) site_rules: QuarantineRules,
     /// New quarantine rules that are not stored yet.
     pub(crate) quarantine: Option<Quarantine>,
     pub(crate) follow_ups: FollowUps,
@@ -52,6 +55,7 @@ impl Default for Backlog {
             erasure: ErasureState::default(),
             deletion: DeletionState::default(),
             pruning: Pruning::default(),
+            site_rules: QuarantineRules::new(),
             quarantine: None,
             follow_ups: FollowUps::default(),
             recovery: RecoveryState::default(),

@@ -180,7 +180,8 @@ impl NodeCore {
         from: usize,
         obsolete: Option<Vec<u8>>,
     ) -> Result<ProjectedChunk, CoreError> {
-        // Rules that could not be stored earlier must be in force before any further entry is projected.
+        // New rules, and those that could not be stored earlier, must be in force before any further entry is projected.
+        self.follow_later_keys(batch);
         self.save_quarantine()?;
 
         let mut projected = self.projector.project(

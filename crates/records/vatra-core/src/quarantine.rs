@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_projection::quarantine::Quarantine;
 use vatra_projection::views::{Views, event_type};
 use vatra_protocol::erasure::Pruned;
 use vatra_protocol::limits::CHANGE_SEEN_MAX;
 use vatra_protocol::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
 use vatra_protocol::{LogId, Position, SeqRange, WallMs};
 use vatra_record::ends;
+use vatra_replica::{Batch, LogRow};
 use vatra_schema::view::View;
 use vatra_schema::{Change, SectionId};
 use vatra_store::{PAGE_ROWS_MAX, ReadError};
@@ -22,10 +22,35 @@ use crate::{CoreError, NodeCore, cutoff};
 impl NodeCore {
     /// Replaces the quarantine rules. They apply to every entry that is stored from now on, and to the stored ones in the
     /// background. A rule that includes this node is ignored.
-    pub fn set_quarantine(&mut self, mut rules: QuarantineRules) {
-        rules.retain(|origin, _| !origin.includes(self.me.member, self.me.key));
-        self.backlog.quarantine = Some(Quarantine(rules));
+    pub fn set_quarantine(&mut self, rules: QuarantineRules) {
+        self.backlog.site_rules = rules;
+        self.stage_quarantine(&[]);
         let _retried_later = self.save_quarantine();
+    }
+
+    /// Extends the rules to the keys that `batch` reveals, so that not even the first entry of a later key takes effect.
+    pub(crate) fn follow_later_keys(&mut self, batch: &Batch) {
+        if self.backlog.site_rules.is_empty() {
+            return;
+        }
+
+        let origins = &self.views().origins;
+        let has_new_log = batch.logs.iter().any(|(log, _)| origins.get(log).is_none());
+        if has_new_log || batch.charter.is_some() {
+            self.stage_quarantine(&batch.logs);
+        }
+    }
+
+    /// Derives the rules that this node applies from those of the site. `arriving` are logs that may not be stored yet.
+    fn stage_quarantine(&mut self, arriving: &[(LogId, LogRow)]) {
+        let origins = &self.views().origins;
+        let trust = self.replica.trust();
+        let mut rules = origins.extend_to_later_keys(&self.backlog.site_rules, trust, arriving);
+
+        rules
+            .0
+            .retain(|origin, _| !origin.includes(self.me.member, self.me.key));
+        self.backlog.quarantine = Some(rules);
     }
 
     /// Returns whether some records do not reflect the quarantine rules or the charter's cutoffs yet.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{Charter, LogEnd, Writer};
 use vatra_protocol::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
 use vatra_protocol::wire::LogDescriptor;
@@ -29,6 +29,8 @@ pub struct OriginInfo {
     pub node: NodeKey,
     /// The descriptor that identifies the log to peers.
     pub descriptor: LogDescriptor,
+    /// The certificate in the descriptor.
+    pub certificate: NodeCertificate,
     pub(crate) keys: Arc<KeyRing>,
     /// The logs that entry 0 names, once it has been read.
     pub(crate) predecessors: std::sync::OnceLock<Arc<[(LogId, u64)]>>,
@@ -129,6 +131,7 @@ impl Origins {
                 member: certificate.member,
                 node: certificate.key,
                 descriptor: row.descriptor.clone(),
+                certificate: certificate.clone(),
                 predecessors: std::sync::OnceLock::new(),
                 keys: self.keys.clone(),
             };
@@ -202,6 +205,11 @@ impl Origins {
             .as_ref()
             .filter(|charter| charter.has_ever_left(member))
             .cloned()
+    }
+
+    /// Returns the charter, if it contains any cutoff.
+    pub(crate) fn revoking_charter(&self) -> Option<Arc<Charter>> {
+        self.revoking_charter.read().clone()
     }
 
     /// Returns whether the charter contains any cutoff, and so may end a log.

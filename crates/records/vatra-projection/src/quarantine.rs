@@ -3,6 +3,8 @@
 //! This module decides which entries are withheld. The projector treats them like entries past a cutoff, so they reach no
 //! view, event or export.
 
+mod later_keys;
+
 use std::collections::BTreeMap;
 
 use vatra_protocol::limits::STORED_STRAYS_MAX;
@@ -80,11 +82,14 @@ impl Origins {
         })
     }
 
-    /// Returns the known logs of `origin`.
+    /// Returns the known logs of `origin`, including those that a node has written with later keys.
     pub fn logs_of(&self, origin: QuarantinedOrigin) -> Vec<LogId> {
+        let later_keys = self.later_keys(origin, None);
         self.all()
             .iter()
-            .filter(|(_, writer)| origin.includes(writer.member, writer.node))
+            .filter(|(_, writer)| {
+                origin.includes(writer.member, writer.node) || later_keys.contains(&writer.node)
+            })
             .map(|(log, _)| *log)
             .collect()
     }

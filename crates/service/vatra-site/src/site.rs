@@ -76,6 +76,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns whether the key of `node` is permanently revoked.
     fn is_revoked(&self, node: &NodeKey) -> bool;
 
+    /// Returns whether `node` is a later key of the node that had the key `earlier`.
+    fn is_later_key(&self, _node: NodeKey, _earlier: NodeKey) -> bool {
+        false
+    }
+
     /// Returns the name of `node` for log messages. The default is its abbreviated key.
     fn display_name(&self, node: &NodeKey) -> String {
         node.short()
@@ -224,7 +229,9 @@ impl Shared {
 
     /// See [`SiteState::screen_rules`].
     fn screen_rules(&self, from: NodeKey, received: &mut SiteState) -> bool {
-        self.ledger.read(|known| known.screen_rules(from, received))
+        let is_sender = |key| key == from || self.host.is_later_key(from, key);
+        self.ledger
+            .read(|known| known.screen_rules(is_sender, received))
     }
 
     /// Decodes a message, without the quarantine rules that its sender may not set. Returns `None` if it only proposes those.

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
 use vatra_protocol::WallMs;
-use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::quarantine::KeptEntries;
 use vatra_replica::Trust;
 use vatra_runtime::caller::Caller;
@@ -137,9 +136,9 @@ impl Admin {
 
         let trust = self.context.trust();
         let active = self.rules_in_force();
-        let Some(origin) = active
-            .into_keys()
-            .find(|origin| is_named(&self.rule_name(&trust, *origin), *origin, text))
+        let Some(&named) = active
+            .keys()
+            .find(|origin| is_named(&self.rule_name(&trust, **origin), **origin, text))
         else {
             let detail = "origin is not in quarantine".to_owned();
             return Err(origin_error(
@@ -152,7 +151,20 @@ impl Admin {
         if self.context.site().is_cut_off() {
             self.delivery.progress.overrule_siblings();
         }
-        self.set_rule(origin, QuarantineRule::default()).await
+
+        // Several keys of one node can have a rule, and each would keep its newest key in quarantine.
+        let origins = self.context.origins();
+        let follows = |later: QuarantinedOrigin, earlier: QuarantinedOrigin| {
+            let keys = origins.later_keys(earlier, Some(&trust));
+            matches!(later, QuarantinedOrigin::Node(key) if keys.contains(&key))
+        };
+        let mut released = Vec::from_iter(active.into_keys());
+        released.retain(|&other| other == named || follows(other, named) || follows(named, other));
+
+        for origin in released {
+            self.set_rule(origin, QuarantineRule::default()).await?;
+        }
+        Ok(())
     }
 
     /// Lists the origins in quarantine, without counting their changes.
@@ -176,9 +188,8 @@ impl Admin {
                 .logs_of(origin)
                 .first()
                 .and_then(|log| origins.get(log))
-            && let Ok(signed) = SignedCertificate::decode(&writer.descriptor.certificate)
         {
-            return format!("{}/{}", writer.member, signed.certificate().node);
+            return format!("{}/{}", writer.member, writer.certificate.node);
         }
 
         display_name(trust, origin)

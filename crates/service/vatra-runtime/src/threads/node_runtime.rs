@@ -206,6 +206,7 @@ impl NodeRuntime {
             links: links.clone(),
             mesh: mesh.clone(),
             reader: reader.clone(),
+            origins: core.views().origins.clone(),
             packer: Mutex::default(),
         };
 
@@ -216,7 +217,7 @@ impl NodeRuntime {
             incarnation: core.incarnation().number,
             is_restored: reason == Some(IncarnationRequest::Restored.reason()),
             rebuilt_from: incarnations::rebuilt_from(&opened),
-            quarantine: applied.map(|rules| rules.0.clone()).unwrap_or_default(),
+            quarantine: applied.map(|rules| rules.site_rules()).unwrap_or_default(),
             ledger,
         };
         let host = Arc::new(host);

@@ -34,18 +34,33 @@ impl SiteState {
     /// Removes the rules from `received` that would change this state, if its `sender` is in quarantine. Returns whether
     /// there were any.
     ///
-    /// A stolen node could otherwise release itself, or quarantine the others.
-    pub(crate) fn screen_rules(&self, sender: NodeKey, received: &mut SiteState) -> bool {
-        let own_rule = self.quarantine.get(&QuarantinedOrigin::Node(sender));
-        if !own_rule.is_some_and(|rule| rule.is_active) {
+    /// A stolen node could otherwise release itself, or quarantine the others. `is_sender` returns whether a key is the
+    /// sender's, or an earlier key of the same node.
+    pub(crate) fn screen_rules(
+        &self,
+        is_sender: impl Fn(NodeKey) -> bool,
+        received: &mut SiteState,
+    ) -> bool {
+        let is_known = |origin: &QuarantinedOrigin, rule: &QuarantineRule| {
+            self.quarantine.get(origin) >= Some(rule)
+        };
+        if received
+            .quarantine
+            .iter()
+            .all(|(origin, rule)| is_known(origin, rule))
+        {
             return false;
         }
 
-        let count = received.quarantine.len();
-        received
-            .quarantine
-            .retain(|origin, rule| self.quarantine.get(origin) >= Some(rule));
-        received.quarantine.len() < count
+        let is_quarantined = self.quarantine.iter().any(|(origin, rule)| {
+            rule.is_active && matches!(origin, QuarantinedOrigin::Node(key) if is_sender(*key))
+        });
+        if is_quarantined {
+            received
+                .quarantine
+                .retain(|origin, rule| is_known(origin, rule));
+        }
+        is_quarantined
     }
 
     /// Returns whether merging `rule` has changed the state.

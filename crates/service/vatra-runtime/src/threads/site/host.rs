@@ -8,12 +8,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use vatra_config::{is_sibling, ledger_file};
+use vatra_projection::origins::Origins;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::Message;
 use vatra_protocol::{Lane, NodeKey, WallMs};
 use vatra_replica::Trust;
-use vatra_site::{Host, Row, RowChange, Sibling};
+use vatra_site::{Host, QuarantinedOrigin, Row, RowChange, Sibling};
 use vatra_store::Reader;
 use vatra_transport::Mesh;
 
@@ -34,6 +35,7 @@ pub(crate) struct SiteHost {
     pub(crate) links: Arc<Links>,
     pub(crate) mesh: Mesh,
     pub(crate) reader: Reader,
+    pub(crate) origins: Arc<Origins>,
     pub(crate) packer: Mutex<Packer>,
 }
 
@@ -147,6 +149,12 @@ impl Host for SiteHost {
             || trust
                 .node(node)
                 .is_some_and(|node| is_replaced(&trust, node))
+    }
+
+    fn is_later_key(&self, node: NodeKey, earlier: NodeKey) -> bool {
+        let origin = QuarantinedOrigin::Node(earlier);
+        let later_keys = self.origins.later_keys(origin, Some(&self.trust()));
+        later_keys.contains(&node)
     }
 
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
