@@ -12,8 +12,8 @@ use vatra_api_types::routes::{EndRecovery, WriteSnapshot};
 use vatra_client::blocking::wait;
 use vatra_config::privileges::as_owner;
 use vatra_config::root_recipient::RootRecipient;
-use vatra_config::{NodeConfig, TOKENS_FILE, sealing};
-use vatra_founding::MemberKeys;
+use vatra_config::{ConfigFile, NodeConfig, TOKENS_FILE, read_charter, sealing};
+use vatra_founding::{MemberKeys, PublicMember};
 use vatra_runtime::maintenance::{self, BackupArchive, Manifest, Restoration};
 use vatra_store::{OpenError, StoreLock};
 
@@ -64,7 +64,8 @@ pub(crate) struct RestoreArgs {
     /// Source: a backup made by `vatra node backup`, or a copy of the node directory or of its store.
     #[arg(long, value_name = "PATH")]
     from: PathBuf,
-    /// Key directory of the member, whose root key decrypts the backup if --dir does not have the node's key.
+    /// Key directory of the member, whose root key decrypts the backup if --dir does not have the node's key. Sealing keys
+    /// that are newer than the backup are installed from it.
     #[arg(long, value_name = "DIR")]
     member: Option<PathBuf>,
     /// File with an age identity that decrypts the backup, in place of --member.
@@ -245,7 +246,7 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     let now = input::now();
     let metadata =
         as_owner(from, || fs::metadata(from)).with_context(|| from.display().to_string())?;
-    let restored = if metadata.is_dir() {
+    let mut restored = if metadata.is_dir() {
         let config = NodeConfig::load(&args.dir)?;
         with_progress("steps", |progress| {
             maintenance::restore_copy(&config, from, now, progress)
@@ -261,6 +262,15 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
             maintenance::restore_archive(&args.dir, backup, now, progress)
         })?
     };
+
+    // The node is restored by now, so a failure must not hide that.
+    if let Some(keys_dir) = &args.member
+        && let Err(error) = install_newer_keys(&args.dir, keys_dir, &mut restored)
+    {
+        print::warning(&format!(
+            "failed to install the newer sealing keys from --member: {error:#}; install them with `vatra node key add`"
+        ));
+    }
     warn_about_restore(&restored);
 
     if out.is_json() {
@@ -281,6 +291,58 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     Ok(Exit::Success)
 }
 
+/// Installs the sealing keys from the member's `keys_dir` that are current or unknown in the charter of the node in `dir`.
+///
+/// The keys that the charter has replaced are left out, because the operator may have deleted them from the node.
+fn install_newer_keys(
+    dir: &Path,
+    keys_dir: &Path,
+    restored: &mut Restoration,
+) -> anyhow::Result<()> {
+    let identity = ConfigFile::read(dir)?.identity()?;
+    let node = identity.certificate.certificate();
+    if node.is_relay {
+        return Ok(());
+    }
+
+    let code = PublicMember::read(keys_dir)?.code;
+    anyhow::ensure!(
+        code == node.member,
+        "{} contains the keys of {code}, but the node belongs to {}",
+        keys_dir.display(),
+        node.member
+    );
+
+    let charter = read_charter(&dir.join(&identity.charter_file))?;
+    let installed = sealing::node_keys(dir)?;
+    for key in as_owner(keys_dir, || sealing::keys_in(keys_dir))? {
+        let id = key.public();
+        let is_replaced =
+            charter.knows_sealing_key(code, &id) && charter.sealing_key(code) != Some(id);
+        if is_replaced || installed.iter().any(|own| own.public() == id) {
+            continue;
+        }
+
+        let name = sealing::file_name(&key);
+        if sealing::is_read_only(dir) {
+            if !restored.omitted_keys.contains(&name) {
+                restored.omitted_keys.push(name);
+            }
+        } else if installed.is_empty() {
+            // Such a node gets its keys as systemd credentials, which are meant to keep them off its disk.
+            print::note(&format!(
+                "the node keeps no sealing key in its directory, so {name} was not installed; make sure that the \
+                 service's credentials have it"
+            ));
+        } else {
+            sealing::add(dir, &[key])?;
+            restored.installed.push(name);
+        }
+    }
+
+    Ok(())
+}
+
 pub(crate) fn end_recovery(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let result = target.connect()?.call(EndRecovery {})?;
     let line = if result.was_recovering {
@@ -297,7 +359,7 @@ pub(crate) fn end_recovery(target: &Target, out: &mut Printer) -> anyhow::Result
 fn warn_about_restore(restored: &Restoration) {
     if !restored.omitted_keys.is_empty() {
         print::warning(&format!(
-            "the directory of the sealing keys is read-only, so these keys in the backup were not installed, and the \
+            "the directory of the sealing keys is read-only, so these keys were not installed, and the \
              node cannot show what is sealed to them: {}",
             restored.omitted_keys.join(", ")
         ));

@@ -1,5 +1,6 @@
 //! Operator workflows against the real binary, with running, stopped and corrupt nodes.
 
+mod recovery;
 mod tls;
 
 use std::fs::{self, File};
