@@ -249,7 +249,7 @@ pub fn revoked_nodes(revocation: &Revocation, certificates: &[NodeCertificate]) 
 
 /// Describes whose key is revoked and which entries are exempt. `certificates` must have been verified.
 pub fn describe_revocation(revocation: &Revocation, certificates: &[NodeCertificate]) -> String {
-    // The drafter can put any text in the name, of which only the mark of a retired key has an effect.
+    // The drafter can put any text in the name, so it is not shown.
     let Revocation {
         key,
         name: _,
@@ -328,7 +328,8 @@ fn describe_member_cutoff(member_cutoff: &MemberCutoff) -> Vec<String> {
 }
 
 fn describe_cutoff(entries: &str, cutoff: &Cutoff) -> String {
-    let Cutoff { logs, statements } = cutoff;
+    let logs = &cutoff.logs;
+    let statements = retirement::kept_statements(cutoff);
     let mut text = format!("all of {entries} are retracted");
     if !logs.is_empty() {
         let kept = abbreviate(logs.iter().map(|(log, end)| format!("{end} of log {log}")));

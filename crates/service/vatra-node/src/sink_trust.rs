@@ -5,6 +5,7 @@
 //!
 //! - The creating node signs the sink's name, settings and configuration, so the sink stops when that node is revoked.
 //!   If the revocation says that the node was retired, a sibling that already trusted the sink signs it instead.
+//!   The sink stops after all if a later revocation says that the key was stolen.
 //! - The configuration is encrypted with a key derived from the member's sealing key. A tag under the same key covers
 //!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
 //!
@@ -26,11 +27,11 @@ use url::Url;
 use vatra_api_types::{PagingPolicy, SourceConfig, SourceKind};
 use vatra_config::layout::ACCEPTED_SINKS_FILE;
 use vatra_config::retired_keys::{OwnKey, own_keys};
-use vatra_config::retirement::is_retired;
+use vatra_config::retirement::{Inheritance, is_retired};
 use vatra_config::state_file::StateFile;
 use vatra_config::{NodeConfig, TokenConfig, TokenRole, decode_certificate};
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::{Public, WallMs, codec};
+use vatra_protocol::{NodeKey, Public, WallMs, codec};
 use vatra_replica::Trust;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
@@ -42,8 +43,8 @@ use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
 const SIGNATURE_LABEL: &str = "vatra sink v1";
 /// The reason that the creating node records when it pauses a sink because of its token.
 const TOKEN_REVOKED: &str = "the token that created it was removed or lost its permissions";
-/// Start of the name of the creating token in a sink that a node has inherited, and whose token it need not have.
-const INHERITED_PREFIX: &str = "retired:";
+/// The reason that a node records when it pauses a sink because of the key from which it was inherited.
+const PREDECESSOR_STOLEN: &str = "it was taken over from a node whose key was stolen";
 
 /// The reason that a site's only node records when it pauses a sink after a rollback.
 pub(crate) const ROLLED_BACK: &str =
@@ -291,8 +292,10 @@ pub(crate) struct Inspection {
     pub(crate) rank: u8,
     /// Whether this node created the sink with a key that it has since rotated.
     has_retired_creator: bool,
-    /// Whether a retired sibling created the sink, and this node trusted it before the revocation.
-    is_inheritable: bool,
+    /// The key of the retired sibling that created the sink, if this node trusted the sink before the revocation.
+    inheritable_from: Option<NodeKey>,
+    /// Whether the sink was inherited from a key that has since been revoked as stolen.
+    has_stolen_predecessor: bool,
     /// Whether the charter admits the creating node.
     has_admitted_creator: bool,
     /// Whether this node created the sink with a token that is no longer valid.
@@ -431,8 +434,8 @@ impl SinkAuthority {
         self.encrypt(name, sink, &opened.signed, key);
     }
 
-    /// Returns the automatic change that `sink` needs after its token was revoked, a key was rotated or its creator was
-    /// retired, if any.
+    /// Returns the automatic change that `sink` needs after its token was revoked, a key was rotated or stolen, or its
+    /// creator was retired, if any.
     pub(crate) fn revision(
         &self,
         name: &str,
@@ -443,10 +446,17 @@ impl SinkAuthority {
             version: sink.version.revised(),
             ..sink.clone()
         };
-        let must_pause =
-            inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
+        let reason = if inspection.has_revoked_token {
+            Some(TOKEN_REVOKED)
+        } else if inspection.has_stolen_predecessor && inspection.trusted().is_some() {
+            // The pause also stops the siblings that have not received the revocation, or do not understand it.
+            Some(PREDECESSOR_STOLEN)
+        } else {
+            None
+        };
+        let must_pause = reason.is_some() && sink.paused.as_deref() != reason;
         if must_pause {
-            revised.paused = Some(TOKEN_REVOKED.to_owned());
+            revised.paused = reason.map(str::to_owned);
         }
 
         let Some(opened) = inspection.trusted() else {
@@ -455,7 +465,8 @@ impl SinkAuthority {
         };
 
         let key = self.current_key().unwrap_or(opened.key);
-        let needs_signature = inspection.has_retired_creator || inspection.is_inheritable;
+        let needs_signature =
+            inspection.has_retired_creator || inspection.inheritable_from.is_some();
         let has_current_keys = !needs_signature && key == opened.key;
         if !must_pause && (sink.is_unconfirmed || has_current_keys) {
             return None;
@@ -464,10 +475,9 @@ impl SinkAuthority {
         if needs_signature {
             let mut settings = inspection.settings.clone();
             if let Some(summary) = &mut settings.sink
-                && inspection.is_inheritable
-                && !summary.token.starts_with(INHERITED_PREFIX)
+                && let Some(retired) = inspection.inheritable_from
             {
-                summary.token.insert_str(0, INHERITED_PREFIX);
+                summary.token = Inheritance::of(&summary.token).token_after(retired);
             }
             self.sign(name, &mut revised, settings, &opened.config, key);
         } else {
@@ -529,7 +539,8 @@ impl SinkAuthority {
             at: wall(),
             rank: 0,
             has_retired_creator: false,
-            is_inheritable: false,
+            inheritable_from: None,
+            has_stolen_predecessor: false,
             has_admitted_creator: false,
             has_revoked_token: false,
         };
@@ -551,10 +562,13 @@ impl SinkAuthority {
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
+
+        let inheritance = Inheritance::of(&summary.token);
+        inspection.has_stolen_predecessor = inheritance.has_stolen_key(charter, creator.member);
         // Whoever can revoke a token or a key must not be able to blind the audit trail in that way.
         inspection.has_revoked_token = own.is_some()
             && !summary.audit
-            && !summary.token.starts_with(INHERITED_PREFIX)
+            && inheritance.is_empty()
             && self.creating_token(summary).is_none();
 
         match self.open(name, sink, &certificate) {
@@ -571,7 +585,7 @@ impl SinkAuthority {
         inspection.has_admitted_creator = is_admitted;
 
         // Somebody may find a retired key on a discarded disk, so what it signs later must not be inherited.
-        inspection.is_inheritable = was_trusted
+        let is_inheritable = was_trusted
             && is_of_site
             && !is_admitted
             && own.is_none()
@@ -579,14 +593,19 @@ impl SinkAuthority {
             && inspection.opened.is_some()
             && charter.admit(&self.config.certificate).is_ok()
             && is_retired(charter, creator.member, creator.key);
+        inspection.inheritable_from = is_inheritable.then_some(creator.key);
 
         inspection.hold = if summary.audit {
             None
-        } else if !is_admitted && !inspection.has_retired_creator && !inspection.is_inheritable {
+        } else if !is_admitted && !inspection.has_retired_creator && !is_inheritable {
             Some(format!(
                 "the key of node {}, which created it, was revoked",
                 creator.node
             ))
+        } else if inspection.has_stolen_predecessor
+            || sink.paused.as_deref() == Some(PREDECESSOR_STOLEN)
+        {
+            Some(PREDECESSOR_STOLEN.to_owned())
         } else if inspection.has_revoked_token
             || self
                 .config

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use vatra_config::retirement;
 use vatra_founding::charter_changes::{
     describe_cutoffs, describe_grace, describe_quota, describe_retention, describe_revocation,
     revoked_nodes,
@@ -621,7 +622,8 @@ fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) ->
         let node = if names.is_empty() { None } else { Some(names) };
         json!({
             "key": revocation.key, "node": node, "only_of": revocation.only_of,
-            "last_valid": last_valid_json(&revocation.cutoff), "statements": revocation.cutoff.statements,
+            "last_valid": last_valid_json(&revocation.cutoff), "statements": retirement::kept_statements(&revocation.cutoff),
+            "retired": retirement::is_marked(revocation),
         })
     };
     revocations.iter().map(revoked).collect()

@@ -55,7 +55,8 @@ pub(crate) struct RotateArgs {
      node that it already stores remain valid, unless --keep \
      sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. \
      --retired or --stolen is required if the key has recent erasures or pruning checkpoints, or withheld \
-     entries. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
+     entries. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone. \
+     If a key that was revoked as retired turns out to be stolen, revoke it again with --stolen."
 )]
 pub(crate) struct RevokeArgs {
     #[command(flatten)]
@@ -230,15 +231,16 @@ pub(super) fn revoke(
         decided => decided?,
     }
 
-    if let Some(certificate) = plan.certificates.first().filter(|_| !args.node.retired) {
-        warnings.extend(pause_warnings(&certificate.certificate().node, &api));
+    let is_retired = retirement::is_marked(&plan.revocation);
+    if let Some(certificate) = plan.certificates.first().filter(|_| !is_retired) {
+        warnings.extend(pause_warnings(certificate.certificate(), &api));
     }
 
     let mut summary = json!({
         "key": key,
-        "node": retirement::node_name(&plan.revocation),
+        "node": plan.revocation.name,
         "member": code,
-        "statements": plan.revocation.cutoff.statements,
+        "statements": retirement::kept_statements(&plan.revocation.cutoff),
         "voided": voided,
         "unconfirmed": plan.unconfirmed,
     });
@@ -285,7 +287,7 @@ pub(super) fn revoke(
         out.line("the key is revoked on this node; the others accept it until the revocation reaches them")?;
     }
 
-    if !out.is_json() && !args.node.retired {
+    if !out.is_json() && !is_retired {
         print::hint(&format!(
             "earlier entries signed with this key remain valid, including any written by an attacker: review \
                  them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \

@@ -334,7 +334,7 @@ fn describe(
         });
         let kept = kept_entries(&revocation.cutoff);
         let logs = revocation.cutoff.logs.len();
-        let statements = revocation.cutoff.statements.len();
+        let statements = retirement::kept_statements(&revocation.cutoff).len();
         effects.push(format!(
             "permanently revokes key {} of {node}; it keeps {kept} entries in {logs} logs and {statements} erasures or \
              pruning checkpoints, and retracts everything else",

@@ -280,6 +280,37 @@ fn sink_is_inherited_only_from_a_retired_node() {
 }
 
 #[test]
+fn inherited_sink_pauses_when_any_predecessor_turns_out_stolen() {
+    for stolen in 0..2 {
+        let mut site = TestSite::new();
+        let mut owners = vec![site.node("first", &[NEW_KEY])];
+        let mut sink = sink(&owners[0], Some(NEW_KEY));
+        for name in ["second", "third"] {
+            site.revoke(owners.last().unwrap(), true);
+            let heir = site.node(name, &[NEW_KEY]);
+            let inspection = heir.inspect("soar", &sink, true);
+            sink = heir.revision("soar", &sink, &inspection).unwrap();
+            owners.push(heir);
+        }
+        assert_eq!(owners[2].inspect("soar", &sink, true).rank, 2);
+
+        // The correction keeps the same entries as the first revocation.
+        site.revoke(&owners[stolen], false);
+        let informed = site.node("informed", &[NEW_KEY]);
+        let inspection = informed.inspect("soar", &sink, true);
+        assert_eq!(inspection.hold.as_deref(), Some(PREDECESSOR_STOLEN));
+
+        // The last heir's charter lacks the correction.
+        let paused = informed.revision("soar", &sink, &inspection).unwrap();
+        for node in [&informed, &owners[2]] {
+            let inspection = node.inspect("soar", &paused, true);
+            assert_eq!(inspection.hold.as_deref(), Some(PREDECESSOR_STOLEN));
+            assert!(node.revision("soar", &paused, &inspection).is_none());
+        }
+    }
+}
+
+#[test]
 fn sink_that_a_retired_key_signs_later_is_never_inherited() {
     let mut site = TestSite::new();
     let old = site.node("old", &[NEW_KEY]);

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogStatement, Status};
-use vatra_config::retirement;
 use vatra_config::{ConfigFile, decode_certificate};
 use vatra_founding::CharterDraft;
 use vatra_founding::charter_changes::{abbreviate, revoked_nodes};
@@ -452,7 +451,7 @@ fn check_owner(
         Some(_) => {}
     }
 
-    let name = retirement::node_name(revocation);
+    let name = &revocation.name;
     if !name.is_empty() && !nodes.iter().any(|node| node == name) {
         warnings
             .push(format!("the draft describes key {key} with a name that no certificate confirms; ignore that name"));

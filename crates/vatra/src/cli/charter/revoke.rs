@@ -50,9 +50,10 @@ pub(in crate::cli) struct RevokedNode {
     /// Nobody else has had the key. Keep its erasures and pruning checkpoints, the entries that a quarantine withholds,
     /// and its sinks and sources, which its siblings take over.
     #[arg(long, conflicts_with = "stolen")]
-    pub(in crate::cli) retired: bool,
+    retired: bool,
     /// Somebody else may have the key. Void its erasures and pruning checkpoints that are still in their grace period, and
-    /// retract the entries that a quarantine withholds.
+    /// retract the entries that a quarantine withholds. This also corrects an earlier --retired, and pauses the sinks and
+    /// sources that were taken over.
     #[arg(long)]
     stolen: bool,
     /// Keep a log valid only up to and including sequence number SEQ, on the branch that leads to it. LOG:none invalidates
@@ -227,14 +228,22 @@ pub(in crate::cli) fn plan_revocation(
     // Read the logs again, so that they include everything that has been confirmed.
     let mut plan = resolve_node(&api, &scope, &key.to_string())?;
     plan.unconfirmed = unconfirmed;
-    if args.retired {
+
+    // A repeated revocation withdraws the statement that the key was retired only if that is requested.
+    let was_retired = plan
+        .member
+        .or(scope.member)
+        .is_some_and(|member| retirement::is_retired(&scope.charter, member, key));
+    let is_correction = was_retired && args.stolen;
+    let is_retired = args.retired || (was_retired && !args.stolen);
+    if is_retired {
         retirement::mark(&mut plan.revocation);
     }
 
     let mut limits = args.keep.clone();
     for planned in &plan.logs {
         let log = planned.head.log;
-        if args.retired || args.limits(log) {
+        if is_retired || args.limits(log) {
             continue;
         }
 
@@ -301,7 +310,8 @@ pub(in crate::cli) fn plan_revocation(
                 continue;
             }
 
-            let is_kept = is_statement_kept(args, statement, planned.head.ended.is_some());
+            let was_decided = planned.head.ended.is_some() && !is_correction;
+            let is_kept = is_statement_kept(args, statement, was_decided);
             if is_kept.is_none() {
                 plan.undecided.statements += 1;
             }
@@ -354,11 +364,12 @@ fn check_statement_exists(
 }
 
 /// Returns whether a statement among the valid entries of a log remains valid after the revocation, or `None` if that
-/// depends on whether the key was stolen, and the operator has not said so.
+/// depends on whether the key was stolen, and the operator has not said so. `was_decided` states that an earlier
+/// cutoff has kept it.
 fn is_statement_kept(
     args: &RevokedNode,
     statement: &LogStatement,
-    is_log_ended: bool,
+    was_decided: bool,
 ) -> Option<bool> {
     if args.void_statement.contains(&statement.id) {
         return Some(false);
@@ -372,7 +383,7 @@ fn is_statement_kept(
     let is_selected = [StatementSelector::All, StatementSelector::One(statement.id)]
         .iter()
         .any(|selector| args.keep_statement.contains(selector));
-    if statement.deleted || is_log_ended || is_selected || args.retired {
+    if statement.deleted || was_decided || is_selected || args.retired {
         return Some(true);
     }
 
