@@ -73,6 +73,11 @@ pub struct ExportedEntry {
     /// Name of the entry.
     pub name: String,
     /// The fields that are set, with `null` in place of each secret. A sink has those of its configuration, and `filter`.
+    #[schemars(extend("properties" = {"departed_recipients": {
+        "type": "array",
+        "items": {"type": "string"},
+        "description": "The recipients of a pager that were left out, because they are no longer active contacts. Absent if there are none. Remove this field before you declare the pager.",
+    }}))]
     pub settings: Map<String, Value>,
     /// Reason why the entry is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
