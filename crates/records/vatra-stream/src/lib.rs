@@ -82,5 +82,5 @@ pub use interest::{Interest, Outline, Selection};
 pub use position_set::PositionSet;
 pub use provider::{Arrival, EventBatch, EventProvider, Frontier, IndexEntry, UrgentEvent};
 pub use subscription::{
-    BUFFER_BYTES_MAX, Item, Parked, PastEvent, Receipts, Start, StreamError, Subscription,
+    BUFFER_BYTES_MAX, Item, Mark, Parked, PastEvent, Receipts, Start, StreamError, Subscription,
 };

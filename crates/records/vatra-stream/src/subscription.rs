@@ -5,6 +5,7 @@ mod frontiers;
 mod overtaking;
 mod receipts;
 mod redelivery;
+mod rewind;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,6 +23,7 @@ use vatra_store::ReadError;
 
 pub use self::receipts::{Parked, Receipts};
 pub use self::redelivery::PastEvent;
+pub use self::rewind::Mark;
 use crate::clock::wall;
 use crate::cursor::{CursorError, ResumePoint, SavedProgress};
 use crate::dedup::ItemDeduplicator;

@@ -66,9 +66,14 @@ impl Transport {
         })
     }
 
-    /// Returns whether one attempt can send several messages.
+    /// Returns whether every attempt can send several messages, because the receiver cannot refuse single ones.
     pub(crate) fn sends_batches(&self) -> bool {
         matches!(self, Transport::Syslog(_))
+    }
+
+    /// Returns whether an attempt can send several messages, although a failure then does not tell which one is to blame.
+    pub(crate) fn tries_batches(&self) -> bool {
+        matches!(self, Transport::Webhook(webhook) if webhook.takes_batches())
     }
 
     /// Returns whether the receiver keeps an incident open for each `data.notification` of a page, until that is closed.
@@ -106,14 +111,15 @@ impl Transport {
         }
     }
 
-    /// Sends the first message of `batch`, or all if the transport [sends batches](Self::sends_batches).
+    /// Sends `batch`, which has one message unless the transport [sends](Self::sends_batches) or
+    /// [tries](Self::tries_batches) batches.
     pub(crate) async fn send(
         &mut self,
         batch: &mut [Message],
         on_served: OnServed<'_>,
     ) -> Result<(), SendError> {
         match self {
-            Transport::Webhook(webhook) => webhook.send(&batch[0]).await,
+            Transport::Webhook(webhook) => webhook.send(batch).await,
             Transport::Syslog(syslog) => syslog.send(batch).await,
             Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
             Transport::Email(email) => email.send(&mut batch[0], on_served).await,
@@ -123,7 +129,7 @@ impl Transport {
     /// Like [`Transport::send`], for pages and lines of the audit log.
     pub(crate) async fn send_envelopes(&mut self, batch: &[&Envelope]) -> Result<(), SendError> {
         match self {
-            Transport::Webhook(webhook) => webhook.send(batch[0]).await,
+            Transport::Webhook(webhook) => webhook.send(batch).await,
             Transport::Syslog(syslog) => syslog.send(batch).await,
             Transport::Nats(nats) => in_time(nats.send(batch[0])).await,
             Transport::Email(email) => email.send_page(batch[0]).await,

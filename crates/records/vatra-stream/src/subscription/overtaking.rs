@@ -349,6 +349,16 @@ impl Turns {
 }
 
 impl Overtaking {
+    /// Empties the queues, so that they are filled again with every event that has not been passed.
+    pub(super) fn restart(&mut self) {
+        self.scanned_to = Position(0);
+        self.queues.clear();
+        self.escorts.clear();
+        if let Some(ahead) = &mut self.ahead_of_feeds {
+            *ahead = AheadOfFeeds::default();
+        }
+    }
+
     fn enqueue(&mut self, queue: QueueId, position: Position) {
         self.queues.entry(queue).or_default().insert(position);
     }

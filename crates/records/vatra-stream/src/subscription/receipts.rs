@@ -193,6 +193,11 @@ impl Receipts {
         self.0.state.lock().unacknowledged.len()
     }
 
+    /// Forgets that the unacknowledged events after the first `count` were sent.
+    pub(super) fn truncate_unacknowledged(&self, count: usize) {
+        self.0.state.lock().unacknowledged.truncate(count);
+    }
+
     /// Waits for an acknowledgement.
     pub(super) async fn acknowledged(&self) {
         self.0.acknowledged.notified().await;

@@ -259,13 +259,17 @@ impl Receiver {
                 Answer::OK
             };
 
-            if answer == Answer::OK {
+            if answer == Answer::OK && self.kind == Kind::Gateway {
+                // A request for Splunk can have several objects.
+                for data in serde_json::Deserializer::from_str(&body).into_iter() {
+                    self.accept(Message {
+                        data: data.unwrap(),
+                        ..Message::new("", "")
+                    });
+                }
+            } else if answer == Answer::OK {
                 self.accept(match self.kind {
                     Kind::Chat => Message::from_post(&body),
-                    Kind::Gateway => Message {
-                        data: serde_json::from_str(&body).unwrap(),
-                        ..Message::new("", "")
-                    },
                     _ => Message::from_event(&body),
                 });
             } else {

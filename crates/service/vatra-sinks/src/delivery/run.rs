@@ -1,5 +1,6 @@
 //! One run of a sink that follows the event stream.
 
+mod batches;
 mod retries;
 
 use std::collections::BTreeSet;
@@ -23,8 +24,8 @@ use crate::transport::SendError;
 
 /// Interval at which the run wakes after a backlog, so that the node can settle its progress.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of events that a syslog sink sends on one connection.
-const SYSLOG_BATCH_MAX: usize = 128;
+/// Maximum number of events in one attempt: a connection to a syslog server, or a request to Splunk.
+const BATCH_EVENTS_MAX: usize = 128;
 
 pub(super) struct Run<'a> {
     sink: Sink,
@@ -36,6 +37,8 @@ pub(super) struct Run<'a> {
     /// The records with obsolete events, which are not done until the run has reached `replacements_end`.
     obsolete: BTreeSet<RecordId>,
     replacements_end: Position,
+    /// The number of messages that are still sent singly, because a batch has failed.
+    singles_left: usize,
 }
 
 /// A failed attempt.
@@ -65,6 +68,7 @@ impl<'a> Run<'a> {
             repair: None,
             obsolete: BTreeSet::new(),
             replacements_end: Position(0),
+            singles_left: 0,
         }
     }
 
@@ -103,9 +107,21 @@ impl<'a> Run<'a> {
 
     /// Sends the next new messages. Returns `false` if the stream has no item, and a letter was due at `due_at`.
     async fn send_next(&mut self, due_at: Option<Instant>) -> Result<bool, SinkStopReason> {
+        let start = self.may_try_batch().then(|| self.subscription.mark());
         let batch = self.next_batch(due_at).await?;
         let has_items = batch.is_some();
-        self.send(batch.unwrap_or_default()).await?;
+        let mut batch = batch.unwrap_or_default();
+
+        if start.is_some() {
+            self.extend_batch(&mut batch).await?;
+        }
+        match start {
+            Some(start) if batch.len() > 1 => self.try_batch(batch, start).await?,
+            _ => {
+                self.singles_left = self.singles_left.saturating_sub(batch.len());
+                self.send(batch).await?;
+            }
+        }
 
         self.repair.take_if(|repair| repair.is_complete());
         self.confirm();
@@ -117,8 +133,8 @@ impl<'a> Run<'a> {
         &mut self,
         due_at: Option<Instant>,
     ) -> Result<Option<Vec<Message>>, SinkStopReason> {
-        self.subscription
-            .overtake_any_backlog(!self.letters.is_empty());
+        let has_failures = !self.letters.is_empty() || self.singles_left > 0;
+        self.subscription.overtake_any_backlog(has_failures);
 
         let now = Instant::now();
         let is_due = due_at.is_some_and(|at| at <= now);
@@ -131,7 +147,7 @@ impl<'a> Run<'a> {
 
         // Syslog opens one connection per batch, so add the events that are ready.
         let items_max = if self.sink.transport.sends_batches() {
-            SYSLOG_BATCH_MAX
+            BATCH_EVENTS_MAX
         } else {
             1
         };
@@ -436,8 +452,16 @@ impl<'a> Run<'a> {
         } else {
             "not delivered"
         };
+
+        // Each message of such a batch gets its own attempt, and only that says anything about it.
+        let is_inconclusive =
+            !is_accepted && batch.len() > 1 && self.sink.transport.tries_batches();
         for message in &*batch {
             trace(message, self.sink.reply().status, outcome);
+            if is_inconclusive {
+                continue;
+            }
+
             self.record_attempt(message, is_accepted);
             self.record_keys(message, is_accepted, &served_before);
             if is_accepted {
@@ -478,7 +502,9 @@ impl<'a> Run<'a> {
         // A sibling would not know of the pause. Only another one suggests that the receiver limits just this node.
         let is_first_pause = pause.is_some_and(|it| it.is_first);
         let may_sibling_help = |refusal: &Refusal| {
-            !is_first_pause && self.may_sibling_help(batch[0].record, refusal.answer)
+            !is_first_pause
+                && !is_inconclusive
+                && self.may_sibling_help(batch[0].record, refusal.answer)
         };
         if is_success || refusal.as_ref().is_some_and(may_sibling_help) {
             self.sink.host.on_attempt(Attempt {

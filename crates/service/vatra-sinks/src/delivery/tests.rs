@@ -2,6 +2,7 @@
 //!
 //! Its statuses follow Standard Webhooks, section "Delivery success and failure".
 
+mod batches;
 mod replies;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -237,6 +238,16 @@ impl Delivery {
         report: Report,
         subscribe: impl FnOnce(&Hub) -> (Subscription, Option<Subscription>),
     ) -> Delivery {
+        Delivery::with_preset(None, alerts, report, subscribe)
+    }
+
+    /// Like [`Delivery::with_hub`], for a sink that may have a `preset`.
+    fn with_preset(
+        preset: Option<&str>,
+        alerts: u64,
+        report: Report,
+        subscribe: impl FnOnce(&Hub) -> (Subscription, Option<Subscription>),
+    ) -> Delivery {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let config = json!({
@@ -245,6 +256,7 @@ impl Delivery {
             "tlp": "green",
             "secrets": ["whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"],
             "allow_private": true,
+            "preset": preset,
         });
 
         let alerts = Arc::new(Alerts {

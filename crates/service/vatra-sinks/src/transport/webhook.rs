@@ -3,6 +3,7 @@
 mod client;
 mod outcome;
 
+use std::ops::Deref;
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -11,7 +12,7 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
 use tokio::time::{Instant, timeout};
 use vatra_api_types::SinkPreset;
-use vatra_protocol::FieldError;
+use vatra_protocol::{FieldError, Sha256};
 use vatra_stream::clock::wall;
 
 use self::client::HttpClient;
@@ -182,10 +183,24 @@ impl Webhook {
         template.is_some_and(|it| it.reads_notification)
     }
 
-    pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
+    /// Returns whether the receiver reads several messages from one request, each on its own line.
+    pub(crate) fn takes_batches(&self) -> bool {
+        self.preset == Some(SinkPreset::SplunkHec)
+    }
+
+    /// Sends `batch` in one request. It has one message unless the receiver [takes batches](Self::takes_batches).
+    pub(crate) async fn send(
+        &mut self,
+        batch: &[impl Deref<Target = Envelope>],
+    ) -> Result<(), SendError> {
         self.reply = Reply::default();
-        let (body, media_type) = self.body(message)?;
-        let headers = self.headers(message, &body, media_type)?;
+        let (mut body, media_type) = self.body(&batch[0])?;
+        for message in &batch[1..] {
+            let (line, _) = self.body(message)?;
+            body.push('\n');
+            body.push_str(&line);
+        }
+        let headers = self.headers(batch, &body, media_type)?;
 
         let Ok(response) = timeout(SEND_TIMEOUT, self.client.post(&headers, &body)).await else {
             return Err(SendError::Failed(timeout_reason()));
@@ -212,12 +227,11 @@ impl Webhook {
 
     fn headers(
         &self,
-        message: &Envelope,
+        batch: &[impl Deref<Target = Envelope>],
         body: &str,
         media_type: &str,
     ) -> Result<HeaderMap, SendError> {
-        // Dots separate the fields of the signed content, so the ID must not contain any.
-        let id = message.attribute("id").replace('.', "_");
+        let id = request_id(batch);
         let seconds = wall().0 / 1000;
 
         let mut headers = HeaderMap::new();
@@ -239,7 +253,7 @@ impl Webhook {
 
         // In the binary mode of CloudEvents, the attributes travel as headers.
         if self.binary
-            && let Some(attributes) = message.event.as_object()
+            && let Some(attributes) = batch[0].event.as_object()
         {
             for (name, value) in attributes {
                 if name != "datacontenttype"
@@ -267,4 +281,16 @@ impl Webhook {
             None => Ok((message.event.to_string(), "application/cloudevents+json")),
         }
     }
+}
+
+/// Returns the `webhook-id` of a request. Receivers discard repeated IDs, so a batch never has that of other messages.
+fn request_id(batch: &[impl Deref<Target = Envelope>]) -> String {
+    // Dots separate the fields of the signed content, so the ID must not contain any.
+    if let [message] = batch {
+        return message.attribute("id").replace('.', "_");
+    }
+
+    let ids = Vec::from_iter(batch.iter().map(|message| message.attribute("id")));
+    let hash = Sha256::digest(ids.join(" "));
+    format!("batch_{}", hex::encode(&hash[..16]))
 }

@@ -367,6 +367,29 @@ async fn flash_alert_overtakes_thousands_of_follow_ups_before_and_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rewound_events_are_not_done_and_can_be_overtaken() {
+    let (hub, records) = Records::start();
+    records.create(BACKLOG, Class::Routine);
+    let first = records.create(1, Class::Flash);
+    let receipts = Receipts::default();
+    let mut subscription = open(&hub, after(1)).with_receipts(receipts.clone());
+
+    let mark = subscription.mark();
+    assert_eq!(positions(&mut subscription, 3).await, [first, 2, 3]);
+    subscription.rewind(mark);
+    subscription.confirm_all(std::iter::empty());
+    assert_eq!(
+        receipts.done(),
+        Some(crate::PositionSet::up_to(Position(1)))
+    );
+
+    let second = records.create(1, Class::Flash);
+    assert_eq!(positions(&mut subscription, 4).await, [second, 2, first, 3]);
+    let rest = positions(&mut subscription, usize::MAX).await;
+    assert_eq!(rest, Vec::from_iter(4..first));
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_urgencies_and_the_backlog_take_turns() {
     let (hub, records) = Records::start();
     records.create(2, Class::Routine);

@@ -1,7 +1,6 @@
 //! A webhook whose answers follow a script.
 //!
-//! The statuses mean what they do in CloudEvents, "HTTP 1.1 Web Hooks for Event Delivery", section 2.2. No answer has a
-//! body, so each stands for a firewall or a proxy in front of Splunk, and not for the collector itself.
+//! The statuses mean what they do in CloudEvents, "HTTP 1.1 Web Hooks for Event Delivery", section 2.2.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -84,11 +83,11 @@ impl Webhook {
         webhook
     }
 
-    /// Returns the settings of a sink. Its preset adds the name of the sending node to each event.
+    /// Returns the settings of a sink. Its template adds the name of the sending node to each event.
     pub(super) fn config(&self) -> Value {
         json!({
             "kind": "webhook", "url": format!("http://{}", self.address), "allow_private": true,
-            "tlp": "green", "preset": "splunk-hec",
+            "tlp": "green", "template": r#"{"host": {{ node }}, "event": {{ event }} }"#,
         })
     }
 
