@@ -14,10 +14,13 @@ use tokio::task::JoinHandle;
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Token, serve};
 use vatra_api_types::Role;
 use vatra_config::{NodeConfig, PeerConfig, TokenConfig};
+use vatra_formats::export::blocklist::Format;
+use vatra_node::read::{BlocklistChunks, Realm};
 use vatra_node::{Node, NodeHandle};
 use vatra_protocol::Sha256;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
-use vatra_stream::HubConfig;
+use vatra_stream::{Filter, HubConfig};
 
 use crate::client::{Client, TEST_TIMEOUT};
 use crate::federation::Federation;
@@ -219,6 +222,16 @@ impl Server {
     /// Returns the number of views that the node has loaded so far.
     pub(crate) fn view_load_count(&self) -> u64 {
         self.running.as_ref().unwrap().node.view_load_count()
+    }
+
+    /// Begins to download a blocklist with TLP:RED clearance. Unlike a socket, the result reads nothing ahead.
+    pub(crate) fn blocklist(&self, format: Format) -> BlocklistChunks {
+        let Running { node, runtime, .. } = self.running.as_ref().unwrap();
+        let reader = node.reader(&Caller::unrestricted("test"));
+        runtime.block_on(async {
+            let snapshot = reader.blocklist(Realm::Operations, format).await.unwrap();
+            snapshot.file(Filter::default()).await.unwrap().read()
+        })
     }
 
     /// Returns how long an urgent event has been waiting for the consumer `name`, once that has been measured.

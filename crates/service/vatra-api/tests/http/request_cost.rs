@@ -24,13 +24,9 @@ use crate::roles::{create_records, path_of};
 const SIZES: [u64; 2] = [3, 13];
 
 /// The requests whose cost grows, each with the reason.
-const EXCEPTIONS: [(&str, &str); 7] = [
+const EXCEPTIONS: [(&str, &str); 6] = [
     ("/api/v1/duty", "It returns every alert of the shift."),
     ("/feeds/cap.atom", "It returns the newest 500 alerts."),
-    (
-        "/feeds/indicators/intelmq.json",
-        "It returns the fields of each alert that has a listed value.",
-    ),
     (
         "/feeds/indicators/domain.txt?text=absent",
         "The index has no substrings, so each alert that has a listed value is read.",

@@ -1,6 +1,6 @@
 //! One caller's view of the blocklists: their files, and whether a value or an indicator is on them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -166,17 +166,12 @@ impl Iterator for BlocklistChunks {
             return None;
         }
 
+        // An alert can be erased, withheld or relabelled while a client reads slowly.
         let records = reader.records();
         let label = file.tlp;
-        let read_title = |id| match records.alert(id) {
-            Ok(Some(alert)) if alert.tlp <= label => alert.title,
-            _ => id.to_string(),
-        };
+        let shows_title = |id| records.row(id).is_some_and(|row| row.summary.tlp <= label);
 
-        let mut titles = HashMap::new();
-        Some(file.next_chunk(DOWNLOAD_CHUNK_BYTES, |id| {
-            titles.entry(id).or_insert_with(|| read_title(id)).clone()
-        }))
+        Some(file.next_chunk(DOWNLOAD_CHUNK_BYTES, shows_title))
     }
 }
 

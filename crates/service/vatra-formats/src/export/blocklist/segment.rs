@@ -1,8 +1,8 @@
 //! Immutable, sorted runs of decisions. Lists are merged from them, so that a change re-sorts only one.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_schema::alert_elements::Indicator;
@@ -13,7 +13,8 @@ use super::{Policy, Reason, WriteTimes, key};
 
 const NEVER: WallMs = WallMs(u64::MAX);
 
-/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 24 plus its length.
+/// The decisions about a group of alerts. An alert takes about 90 bytes plus its title, and each of its values 24 plus its
+/// length.
 #[derive(Debug, Default)]
 pub struct Segment {
     pub(super) sources: Vec<Source>,
@@ -36,7 +37,7 @@ pub(super) struct Source {
     pub(super) class: Class,
     pub(super) is_exercise: bool,
     pub(super) is_sealed: bool,
-    pub(super) title_hash: u32,
+    pub(super) title: Arc<str>,
     version: u64,
     /// The earliest time at which one of its decisions changes.
     expires: WallMs,
@@ -242,8 +243,7 @@ impl SegmentBuilder<'_> {
             class: alert.class,
             is_exercise: alert.exercise.is_some(),
             is_sealed: alert.audience.is_some(),
-            title_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(&alert.title)
-                as u32,
+            title: alert.title.as_str().into(),
             version,
             expires: expires.unwrap_or(NEVER),
         });

@@ -18,6 +18,7 @@ fn alert(number: u8, indicators: Value) -> AlertView {
     let indicators = serde_json::from_value(indicators).unwrap();
     AlertView {
         id: RecordId([number; 16]),
+        title: "Two\u{2028}lines".to_owned(),
         indicators,
         expires: None,
         effective: None,
@@ -100,7 +101,7 @@ fn write(
 
     let mut body = String::new();
     while !file.is_complete() {
-        body += &file.next_chunk(1, |_| "Two\u{2028}lines".to_owned());
+        body += &file.next_chunk(1, |_| true);
     }
 
     let expires = segments.values().map(|segment| segment.expires()).min();

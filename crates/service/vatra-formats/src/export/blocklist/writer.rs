@@ -106,11 +106,12 @@ impl File {
         self.pending.is_none()
     }
 
-    /// Writes the next chunk, which ends with the line that reaches `bytes`. `title_of` returns the title of an alert.
+    /// Writes the next chunk, which ends with the line that reaches `bytes`. An alert for which `shows_title`
+    /// returns `false` has its ID in place of its title.
     pub fn next_chunk(
         &mut self,
         bytes: usize,
-        mut title_of: impl FnMut(RecordId) -> String,
+        mut shows_title: impl FnMut(RecordId) -> bool,
     ) -> String {
         let Some(mut out) = self.pending.take() else {
             return String::new();
@@ -124,12 +125,15 @@ impl File {
 
             match reason {
                 Some(reason) => write_exclusion(&mut out, &item, reason, self.last_key.is_empty()),
-                None if contents.format == Format::Intelmq => write_intelmq(
-                    &mut out,
-                    &contents.selection,
-                    &item,
-                    &title_of(item.source.id),
-                ),
+                None if contents.format == Format::Intelmq => {
+                    let source = item.source;
+                    let title = if shows_title(source.id) {
+                        &*source.title
+                    } else {
+                        &source.id.to_string()
+                    };
+                    write_intelmq(&mut out, &contents.selection, &item, title);
+                }
                 None => contents.write_value(&mut out, &item, &self.last_key),
             }
             item.key.clone_into(&mut self.last_key);
@@ -218,7 +222,7 @@ impl Contents {
             hash.update(item.source.id.0);
         }
         if self.format == Format::Intelmq {
-            hash.update(item.source.title_hash.to_be_bytes());
+            hash.update(item.source.title.as_bytes());
             hash.update([item.source.tlp as u8]);
             hash.update(self.selection.seen(item).0.to_be_bytes());
         }

@@ -209,7 +209,7 @@ fn select_all(history: &History, policy: &Policy, now: WallMs) -> Arc<Selection>
 /// Writes a file. Omits the comment with the number of exclusions if that does not count old alerts.
 fn write(selection: &Arc<Selection>, format: Format) -> Vec<String> {
     let mut file = File::new(selection.clone(), format, NOW, |_| Ok::<_, ()>(true)).unwrap();
-    let text = file.next_chunk(usize::MAX, |id| id.to_string());
+    let text = file.next_chunk(usize::MAX, |_| false);
 
     let mut lines = Vec::from_iter(text.lines().map(str::to_owned));
     lines.retain(|line| format.has_old_values() || !line.contains("Vatra blocklist"));
