@@ -13,6 +13,8 @@ use axum::routing::get;
 use vatra_console::POLICY;
 
 use crate::feeds::has_etag;
+use crate::middleware::compression::Coding;
+use crate::response::problem_response;
 
 /// Returns a router that serves every console file. `index.html` is served at `/`.
 pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
@@ -24,9 +26,15 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
         };
         router.route(
             &path,
-            get(move |headers: HeaderMap| async move { file(&name, &headers) }),
+            get(move |headers: HeaderMap| async move { serve(&name, &headers).await }),
         )
     })
+}
+
+async fn serve(name: &str, request_headers: &HeaderMap) -> Response {
+    let coding = Coding::accepted_by(request_headers);
+    let response = coding.encode(file(name, request_headers)).await;
+    response.unwrap_or_else(|problem| problem_response(&problem))
 }
 
 fn file(name: &str, request_headers: &HeaderMap) -> Response {

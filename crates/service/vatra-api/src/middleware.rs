@@ -1,8 +1,9 @@
-//! The checks and limits that apply to every request: authentication, CORS, resource pools, auditing and metrics.
+//! The checks and limits that apply to every request: authentication, CORS, resource pools, compression, auditing and metrics.
 
 pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod body;
+pub(crate) mod compression;
 pub(crate) mod connections;
 pub(crate) mod cookies;
 pub(crate) mod cors;

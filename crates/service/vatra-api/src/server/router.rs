@@ -33,6 +33,7 @@ use vatra_schema::enums::Tlp;
 use crate::context::{Api, ApiState, Call, Pools};
 use crate::middleware::audit::audit_failed_authentication;
 use crate::middleware::auth::{basic_as_bearer, parameter_as_bearer};
+use crate::middleware::compression::Coding;
 use crate::middleware::connections::Connection;
 use crate::middleware::notifications::{ObservedNotification, skip_body};
 use crate::middleware::pool::Holder;
@@ -178,7 +179,10 @@ impl Api {
             );
         }
 
-        response.headers_mut().extend(cors_headers);
+        // The response may have its own `Vary`.
+        for (name, value) in &cors_headers {
+            response.headers_mut().append(name, value.clone());
+        }
         shared
             .metrics
             .observe(route, response.status(), started.elapsed());
@@ -282,7 +286,7 @@ impl Api {
             }
             RequestClass::Slow => {
                 while_valid(&caller, call.receive_body()).await?;
-                return dispatch(call, route.operation).await;
+                return respond(call, route.operation).await;
             }
             RequestClass::Upload => {
                 let body = std::mem::take(call.request.body_mut());
@@ -305,7 +309,7 @@ impl Api {
 
         match tokio::time::timeout(
             shared.config.request_timeout,
-            dispatch(call, route.operation),
+            respond(call, route.operation),
         )
         .await
         {
@@ -380,6 +384,17 @@ impl Pools {
             head,
             share.attach(body.to_bytes()).into(),
         ))
+    }
+}
+
+/// Calls the handler for `operation`, and compresses its response if the operation and the client allow it.
+async fn respond(call: Call, operation: Operation) -> Result<Response, Problem> {
+    let coding = Coding::of(operation, &call.request);
+    let response = dispatch(call, operation).await?;
+
+    match coding {
+        Some(coding) => coding.encode(response).await,
+        None => Ok(response),
     }
 }
 

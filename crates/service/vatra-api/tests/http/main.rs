@@ -9,6 +9,7 @@ mod alarms;
 mod bulk;
 mod bundles;
 mod client;
+mod compression;
 mod conformance;
 mod errors;
 mod fairness;
