@@ -115,12 +115,11 @@ fn alert_that_was_served_before_the_upgrade_keeps_its_cap_sender() -> Result<()>
     Ok(())
 }
 
-/// Returns the names of the reports after `cursor` for the client at `address`, and advances the cursor.
-fn poll(client: &Client, address: &str, cursor: &mut String) -> Result<Vec<String>> {
+/// Returns the names of the reports after `cursor`, and advances the cursor.
+fn poll(client: &Client, cursor: &mut String) -> Result<Vec<String>> {
     let path =
         format!("/api/ops/collections/alerts/objects/?match[type]=report&added_after={cursor}");
-    let headers = [("x-forwarded-for", address)];
-    let response = client.send_with(Method::GET, &path, &headers, Vec::new())?;
+    let response = client.send_with(Method::GET, &path, &[], Vec::new())?;
     let page = response.expect_status(200)?;
     if !response.added_last.is_empty() {
         *cursor = response.added_last;
@@ -142,15 +141,18 @@ fn taxii_clients_with_one_token_skip_nothing_when_they_change_their_node() -> Re
     site.lab.start(0)?;
     site.client(0).publish(&alert("Later", "green"))?;
     let mut first = "2020-01-01T00:00:00Z".to_owned();
-    assert_eq!(poll(site.client(0), "192.0.2.1", &mut first)?, ["Later"]);
+    assert_eq!(poll(site.client(0), &mut first)?, ["Later"]);
     let mut second = first.clone();
 
     site.lab.node_mut(0).kill()?;
     site.lab.start(1)?;
-    for (address, cursor) in [("192.0.2.1", &mut first), ("192.0.2.2", &mut second)] {
-        assert_eq!(poll(site.client(1), address, cursor)?, ["Earlier"]);
-        assert!(poll(site.client(1), address, cursor)?.is_empty());
+    for cursor in [&mut first, &mut second] {
+        assert_eq!(poll(site.client(1), cursor)?, ["Earlier"]);
+        assert!(poll(site.client(1), cursor)?.is_empty());
     }
+
+    site.while_stopped(1, |_| Ok(()))?;
+    assert!(poll(site.client(1), &mut first)?.is_empty());
     Ok(())
 }
 

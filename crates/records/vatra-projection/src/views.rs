@@ -82,6 +82,8 @@ pub struct Views {
     replays: Mutex<ReplayCache>,
     may_have_tombstones: AtomicBool,
     load_count: AtomicU64,
+    /// See [`Views::cache_epoch`].
+    cache_epoch: AtomicU64,
 }
 
 /// A record together with its parts, which users see as a single record.
@@ -142,6 +144,7 @@ impl Views {
             // Lookups may be skipped only once `check_for_tombstones` has found none.
             may_have_tombstones: true.into(),
             load_count: AtomicU64::default(),
+            cache_epoch: AtomicU64::new(0),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::HttpBody as _;
 use axum::extract::Request;
@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
+use vatra_config::layout::TAXII_CURSORS_FILE;
 use vatra_config::state_file::StateFile;
 use vatra_config::{ACCESS_FILE, NodeConfig};
 use vatra_node::NodeHandle;
@@ -30,7 +31,8 @@ use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
 use crate::middleware::oidc::{Provider, revalidation};
 use crate::middleware::pool::{Pool, Reservation};
-use crate::taxii_pollers::Pollers;
+use crate::taxii_cache::AlertCache;
+use crate::taxii_cursors::Cursors;
 
 /// The streams that are reserved for consoles, as a divisor of `limits.subscribers`. Each console needs only one.
 const CONSOLE_STREAMS_DIVISOR: usize = 64;
@@ -163,6 +165,7 @@ impl Api {
                 None
             })
         });
+        let taxii_cursors = Cursors::load(node.config().dir.join(TAXII_CURSORS_FILE));
         let access = config.access;
         let origins = config.origins;
 
@@ -204,7 +207,8 @@ impl Api {
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
                 feeds: FeedCache::default(),
-                taxii_pollers: Pollers::default(),
+                taxii_alerts: AlertCache::default(),
+                taxii_cursors,
 
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
@@ -242,7 +246,7 @@ impl Api {
     }
 
     /// Closes the streams of expired tokens and sessions, reports the use of tokens and any lack of capacity to the
-    /// health check, and saves the [`AccessState`], every second. Never returns.
+    /// health check, frees unused alerts of TAXII, and saves the [`AccessState`], every second. Never returns.
     async fn track_access(&self) {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
@@ -252,6 +256,7 @@ impl Api {
             admin.set_token_use(last_used);
             admin.set_shortages(self.shared.pools.shortages());
 
+            self.shared.taxii_alerts.remove_unused(Instant::now());
             self.shared.authenticator.remove_expired(wall());
             self.shared.save_access_state().await;
         }
@@ -276,7 +281,8 @@ pub(crate) struct ApiState {
 
     pub(crate) origins: AllowedOrigins,
     pub(crate) feeds: FeedCache,
-    pub(crate) taxii_pollers: Pollers,
+    pub(crate) taxii_alerts: AlertCache,
+    pub(crate) taxii_cursors: Cursors,
 }
 
 impl ApiState {

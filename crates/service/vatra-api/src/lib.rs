@@ -52,7 +52,8 @@ mod blocking;
 mod feed_cache;
 mod openapi;
 mod response;
-mod taxii_pollers;
+mod taxii_cache;
+mod taxii_cursors;
 
 mod middleware;
 mod selection;

@@ -7,7 +7,6 @@ use axum::http::Version;
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
 use vatra_api_types::Problem;
-use vatra_formats::identity::fingerprint;
 
 use crate::middleware::connections::Connection;
 
@@ -53,15 +52,6 @@ pub(crate) fn known_origin_of(request: &Request) -> Option<String> {
     }
 
     origin_of(request).ok()
-}
-
-/// Returns a hash of the client's address and program. The client can choose it, so it must not grant anything.
-pub(crate) fn client_fingerprint(request: &Request) -> u64 {
-    let connection = request.extensions().get::<Connection>();
-    let address = connection.map(Connection::address);
-    let headers = ["x-forwarded-for", "x-real-ip", "user-agent"].map(|name| header(request, name));
-
-    fingerprint(&format!("{address:?} {headers:?}"))
 }
 
 /// Returns whether the client has addressed this node's own socket. A proxy that terminates TLS need not add any header.

@@ -156,6 +156,8 @@ pub async fn serve(
         );
     }
 
+    let save = tokio::task::spawn_blocking(move || api.shared.taxii_cursors.save());
+    let _best_effort = tokio::time::timeout(config.drain_timeout, save).await;
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! TAXII 2.1 server (OASIS Standard): discovery, API roots, read-only collections and a write-only inbox.
 
+mod alerts;
 mod objects;
 mod page;
 mod query;
@@ -15,14 +16,14 @@ use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
 
 use self::objects::CollectionKind;
-use self::page::Resource;
+use self::page::{DATE_ADDED_LAST, Resource};
 use self::query::Query;
 use crate::context::Call;
 use crate::exporter::Exporter;
-use crate::origin::{client_fingerprint, known_origin_of};
+use crate::origin::known_origin_of;
 use crate::response::problem_response;
 use crate::selection::{Selection, TAXII_KEYS};
-use crate::taxii_pollers::Poll;
+use crate::taxii_cursors::PageEnd;
 
 const TAXII: &str = "application/taxii+json;version=2.1";
 
@@ -292,27 +293,27 @@ async fn serve_collection(
                 selection,
             )?;
 
-            let pollers = &call.api.shared.taxii_pollers;
-            let poll = query
-                .poll_key(call.caller.name(), resource)
-                .filter(|_| archive.has_siblings())
-                .map(|query| Poll {
-                    query,
-                    client: client_fingerprint(&call.request),
-                });
+            let cursors = &call.api.shared.taxii_cursors;
+            let poll = archive
+                .has_siblings()
+                .then(|| query.poll(call.caller.name()));
             if let Some(poll) = poll {
-                query.added_after =
-                    pollers.resume(poll, query.added_after, archive.served_before_start());
+                query.added_after = cursors.resume(poll, query.added_after);
             }
 
             let _guard = archive.begin_request();
-            let read = move || objects::read_page(archive, &contents, query, resource);
-            let response = exporter.run(read).await?;
+            let api = call.api.clone();
+            let read = move || {
+                let cache = &api.shared.taxii_alerts;
+                objects::read_page(archive, cache, &contents, query, resource)
+            };
+            let mut response = exporter.run(read).await?;
 
             if let Some(poll) = poll
-                && let Some(last) = page::last_date(&response)
+                && let Some(end) = response.extensions_mut().remove::<PageEnd>()
+                && let Ok(date) = cursors.issue(poll, end).to_string().parse()
             {
-                pollers.record_served(poll, last);
+                response.headers_mut().insert(DATE_ADDED_LAST, date);
             }
             Ok(response)
         }

@@ -102,6 +102,8 @@ node_files! {
     HELPER_TOKEN_FILE = "helper.token", Excluded;
     /// The open sessions and the last use of each token.
     ACCESS_FILE = "access.json", Excluded;
+    /// The dates that TAXII clients have received as cursors. Without it, they receive their collections again.
+    TAXII_CURSORS_FILE = "taxii-cursors.json", Excluded;
     /// The entry being processed. A file with the extension `aborted` records an abort of the process.
     CRASH_MARKER_FILE = "crash-marker", Excluded;
     /// The bundle being imported.

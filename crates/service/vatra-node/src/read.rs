@@ -41,7 +41,9 @@ mod visible_records;
 mod write_times;
 
 pub(crate) use self::alarms::{Alarm, AlarmOccurrence};
-pub use self::archive::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
+pub use self::archive::{
+    Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportKey, ExportedRecord,
+};
 pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::budget_watch::BudgetReport;
 pub(crate) use self::catalog::Catalog;

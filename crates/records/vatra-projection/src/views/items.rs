@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
 use vatra_protocol::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
@@ -189,6 +190,12 @@ impl Views {
     /// Clears the item cache. Required after records have changed without a new stream position.
     pub fn clear_item_cache(&self) {
         *self.items.lock() = ItemCache::default();
+        self.cache_epoch.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a number that changes whenever the item cache is cleared. Other caches of records include it in their keys.
+    pub fn cache_epoch(&self) -> u64 {
+        self.cache_epoch.load(Ordering::Acquire)
     }
 
     /// Builds the current list item of `record` without using the cache, or returns `None` if it is not visible.

@@ -6,34 +6,29 @@
 //!
 //! An object may move to a later position, but never to an earlier one, where a client's cursor may have passed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::response::Response;
 use uuid::Uuid;
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, stix};
-use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
+use vatra_node::read::{
+    Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportKey, ExportedRecord,
+};
 use vatra_protocol::{Audience, RecordId, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::keyword::Keyword;
 use vatra_schema::view::WallUs;
 
-use super::page::{Page, Resource};
+use super::alerts;
+use super::page::{Page, RECORD_MICROS, Resource};
 use super::query::{ObjectPosition, Query};
+use crate::taxii_cache::AlertCache;
 
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
-
-/// The microseconds of the objects of a record without indicators.
-const RECORD_MICROS: Range<u16> = 700..1_000;
-/// The microseconds of the shared objects that precede indicators.
-const SHARED_MICROS: Range<u16> = 0..700;
-/// The microseconds of indicators.
-const INDICATOR_MICROS: Range<u16> = 700..950;
-/// The microseconds of the objects that follow indicators.
-const REPORT_MICROS: Range<u16> = 950..1_000;
 
 /// The `date_added` of shared objects when they are requested by id: 2026-01-01.
 const SHARED_ADDED: WallMs = WallMs(1_767_225_600_000);
@@ -85,46 +80,32 @@ impl CollectionKind {
             .is_none_or(|types| types.iter().any(may_have))
     }
 
-    /// Offers the objects that `record` has in this collection to `page`.
+    /// Offers the objects that the record of `entry` has in this collection to `page`, unless it cannot be loaded.
     fn offer(
         &self,
         page: &mut Page<'_>,
+        records: &impl RecordPages,
         entry: &ArchiveEntry,
-        record: &ExportedRecord,
         publisher: &Publisher,
-    ) {
-        let alert = record.alert(publisher);
-        let objects = match self {
-            CollectionKind::Alerts(Some(only))
-                if record
-                    .view
-                    .audience()
-                    .is_some_and(|audience| audience != only) =>
-            {
-                None
+    ) -> Result<Option<Offered>, Problem> {
+        let render: fn(&ExportedRecord, &Publisher) -> Option<Vec<stix::Object>> = match self {
+            CollectionKind::Alerts(only) => {
+                return offer_alert(page, records, entry, publisher, only.as_ref());
             }
-            CollectionKind::Alerts(_) => {
-                if let Some(alert) = alert {
-                    offer_alert(page, entry, &record.dates, stix::AlertObjects::of(alert));
-                }
-                return;
-            }
-            CollectionKind::Responses => alert.map(stix::responses),
-            CollectionKind::Sightings => alert.map(stix::sightings),
-            CollectionKind::Roster => {
-                let contact = record.view.as_contact();
-                contact.map(|contact| stix::contact(contact, &record.history, publisher))
-            }
+            CollectionKind::Responses => |it, publisher| it.alert(publisher).map(stix::responses),
+            CollectionKind::Sightings => |it, publisher| it.alert(publisher).map(stix::sightings),
+            CollectionKind::Roster => |it, publisher| {
+                let contact = it.view.as_contact()?;
+                Some(stix::contact(contact, &it.history, publisher))
+            },
         };
 
-        let objects = objects.unwrap_or_default();
-        offer_list(
-            page,
-            Some(entry.record),
-            entry.added,
-            RECORD_MICROS,
-            &objects,
-        );
+        let Some(record) = records.load(entry)? else {
+            return Ok(None);
+        };
+        let objects = render(&record, publisher).unwrap_or_default();
+        page.offer_list(Some(entry.record), entry.added, RECORD_MICROS, &objects);
+        Ok(Some(Offered::new(entry, &record)))
     }
 }
 
@@ -133,35 +114,37 @@ pub(super) trait RecordPages {
     /// See [`Archive::select`].
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
 
-    /// Like [`Export::include`], but audits nothing.
-    fn load(
-        &mut self,
-        entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord),
-    ) -> Result<(), Problem>;
+    /// See [`Export::load`].
+    fn load(&self, entry: &ArchiveEntry) -> Result<Option<ExportedRecord>, Problem>;
+
+    /// Returns the cache of alerts and the key of `entry` in it, if its record can be cached.
+    fn cache_slot(&self, entry: &ArchiveEntry) -> Option<(&AlertCache, ExportKey)>;
 
     /// Notes that the page has an object of `record`.
     fn audit(&mut self, record: RecordId, label: Tlp);
 }
 
-impl RecordPages for Export<'_> {
+/// The records of the node, during one request.
+struct NodeRecords<'a, 'e> {
+    export: &'a mut Export<'e>,
+    cache: &'a AlertCache,
+}
+
+impl RecordPages for NodeRecords<'_, '_> {
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
-        self.archive().select(query)
+        self.export.archive().select(query)
     }
 
-    fn load(
-        &mut self,
-        entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord),
-    ) -> Result<(), Problem> {
-        Ok(self.include(entry, |record| {
-            render(record);
-            false
-        })?)
+    fn load(&self, entry: &ArchiveEntry) -> Result<Option<ExportedRecord>, Problem> {
+        Ok(self.export.load(entry)?)
+    }
+
+    fn cache_slot(&self, entry: &ArchiveEntry) -> Option<(&AlertCache, ExportKey)> {
+        Some((self.cache, self.export.key(entry)?))
     }
 
     fn audit(&mut self, record: RecordId, label: Tlp) {
-        self.include_cached(record, label);
+        self.export.include_cached(record, label);
     }
 }
 
@@ -172,9 +155,20 @@ struct Offered {
     label: Tlp,
 }
 
+impl Offered {
+    fn new(entry: &ArchiveEntry, record: &ExportedRecord) -> Offered {
+        let revised = record.dates.last().copied().unwrap_or_default();
+        Offered {
+            until: revised.max(entry.added),
+            label: record.label,
+        }
+    }
+}
+
 /// Reads one page of a collection. Blocks on the disk.
 pub(super) fn read_page(
     mut archive: Archive,
+    cache: &AlertCache,
     contents: &CollectionKind,
     mut query: Query,
     resource: Resource,
@@ -191,7 +185,14 @@ pub(super) fn read_page(
 
     query.replace_invalid_cursors(&archive);
     archive.export(action, |export| {
-        page(export, &archive.publisher(), contents, &query, resource)
+        let mut records = NodeRecords { export, cache };
+        page(
+            &mut records,
+            &archive.publisher(),
+            contents,
+            &query,
+            resource,
+        )
     })
 }
 
@@ -205,10 +206,10 @@ pub(super) fn page(
     let mut page = Page::new(query, resource);
     if query.ids.is_some() {
         let shared = stix::all_shared(publisher);
-        offer_list(&mut page, None, SHARED_ADDED, RECORD_MICROS, &shared);
+        page.offer_list(None, SHARED_ADDED, RECORD_MICROS, &shared);
     }
     if contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object) {
-        let offered = fill(&mut page, records, publisher, contents)?;
+        let offered = fill(&mut page, &*records, publisher, contents)?;
         for record in page.records() {
             records.audit(record, offered[&record].label);
         }
@@ -263,7 +264,7 @@ fn select_batch(
 /// Offers records until the page is full or the collection ends, and returns them.
 fn fill(
     page: &mut Page<'_>,
-    records: &mut impl RecordPages,
+    records: &impl RecordPages,
     publisher: &Publisher,
     contents: &CollectionKind,
 ) -> Result<BTreeMap<RecordId, Offered>, Problem> {
@@ -293,14 +294,9 @@ fn fill(
                 _ => {}
             }
 
-            records.load(entry, |record| {
-                contents.offer(page, entry, record, publisher);
-
-                let revised = record.dates.last().copied().unwrap_or_default();
-                let until = revised.max(entry.added);
-                let label = record.label;
-                offered.insert(entry.record, Offered { until, label });
-            })?;
+            if let Some(record) = contents.offer(page, records, entry, publisher)? {
+                offered.insert(entry.record, record);
+            }
         }
 
         if entries.len() < SELECT_BATCH_RECORDS {
@@ -313,89 +309,44 @@ fn fill(
     Ok(offered)
 }
 
-/// Offers the objects of an alert whose revisions are listed at `dates`. Renders only those that the page can take.
+/// Offers the objects of the alert of `entry`, unless its audience differs from `only`. Keeps the alert in the cache if the
+/// next page needs it.
 fn offer_alert(
     page: &mut Page<'_>,
+    records: &impl RecordPages,
     entry: &ArchiveEntry,
-    dates: &[WallMs],
-    objects: stix::AlertObjects<'_>,
-) {
-    // If the clock was corrected since the selection, the next request finds the alert at its new dates.
-    let Some(&last) = dates.last().filter(|last| **last >= entry.added) else {
-        return;
+    publisher: &Publisher,
+    only: Option<&Audience>,
+) -> Result<Option<Offered>, Problem> {
+    let slot = records.cache_slot(entry);
+    let cached = slot.and_then(|(cache, key)| cache.get(&key));
+    let is_cached = cached.is_some();
+
+    let alert = match cached {
+        Some(alert) => alert,
+        None => match records.load(entry)? {
+            Some(record) => Arc::new(alerts::sort(record, entry, publisher)),
+            None => return Ok(None),
+        },
     };
-    let record = Some(entry.record);
 
-    if objects.indicators().is_empty() {
-        let mut all = objects.shared().to_vec();
-        all.extend(objects.render_others());
-        offer_list(page, record, last, RECORD_MICROS, &all);
-        return;
+    let offered = Offered::new(entry, &alert.record);
+    if let (Some(only), Some(audience)) = (only, alert.record.view.audience())
+        && audience != only
+    {
+        return Ok(Some(offered));
     }
 
-    let mut listed_at = BTreeSet::from([last]);
-    let mut wanted = Vec::new();
-    for indicator in objects.indicators() {
-        let revised = dates.get(indicator.revision).copied().unwrap_or(last);
-        let added = revised.max(entry.listed_from);
-        listed_at.insert(added);
+    alerts::offer(page, entry, &alert, publisher);
 
-        if page
-            .query
-            .matches_type_and_id(indicator.kind, || indicator.id())
-        {
-            page.has_match = true;
-            wanted.push((indicator_position(added, indicator.uuid), indicator));
-        }
+    let is_continued = page.ends_before(start_of(offered.until.plus(1)));
+    if let Some((cache, key)) = slot
+        && is_continued
+        && !is_cached
+    {
+        cache.insert(key, alert);
     }
-
-    for &added in listed_at.range(entry.added..) {
-        offer_list(page, record, added, SHARED_MICROS, objects.shared());
-    }
-
-    wanted.retain(|(position, _)| page.covers(*position));
-    wanted.sort_unstable_by_key(|(position, _)| *position);
-    for (position, indicator) in wanted {
-        if page.ends_before(position) {
-            return;
-        }
-        page.offer(record, position, &objects.render(indicator));
-    }
-
-    if !page.ends_before(ObjectPosition::before(WallUs::new(
-        last,
-        REPORT_MICROS.start,
-    ))) {
-        offer_list(page, record, last, REPORT_MICROS, &objects.render_others());
-    }
-}
-
-/// Offers `objects` in their order. If there are more objects than `micros`, several share each microsecond.
-fn offer_list(
-    page: &mut Page<'_>,
-    record: Option<RecordId>,
-    added: WallMs,
-    micros: Range<u16>,
-    objects: &[stix::Object],
-) {
-    for (index, object) in objects.iter().enumerate() {
-        let offset = index * micros.len() / objects.len().max(micros.len());
-        let position = ObjectPosition {
-            date: WallUs::new(added, micros.start + offset as u16),
-            rank: index as u128 + 1,
-        };
-        page.offer(record, position, object);
-    }
-}
-
-/// Derives a position from the UUID. An index would shift when another indicator moves to a later date between pages.
-fn indicator_position(added: WallMs, uuid: Uuid) -> ObjectPosition {
-    let rank = uuid.as_u128();
-    let offset = rank % INDICATOR_MICROS.len() as u128;
-    ObjectPosition {
-        date: WallUs::new(added, INDICATOR_MICROS.start + offset as u16),
-        rank,
-    }
+    Ok(Some(offered))
 }
 
 fn start_of(added: WallMs) -> ObjectPosition {

@@ -4,19 +4,25 @@
 //! page keeps the earliest ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
-use vatra_protocol::RecordId;
+use vatra_formats::export::stix;
+use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::view::WallUs;
 
-use super::query::{ObjectPosition, Query, timestamp, version_of};
+use super::query::{ObjectPosition, Query, version_of};
 use super::{STIX, taxii_response};
+use crate::taxii_cursors::PageEnd;
 
 /// Size at which a page ends, in bytes. The page's last object may take it past this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-const DATE_ADDED_LAST: &str = "x-taxii-date-added-last";
+/// The microseconds of the objects of a record without indicators.
+pub(super) const RECORD_MICROS: Range<u16> = 700..1_000;
+pub(super) const DATE_ADDED_LAST: &str = "x-taxii-date-added-last";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
@@ -114,6 +120,24 @@ impl<'q> Page<'q> {
         self.enforce_limits();
     }
 
+    /// Offers `objects` in their order. If there are more objects than `micros`, several share each microsecond.
+    pub(super) fn offer_list(
+        &mut self,
+        record: Option<RecordId>,
+        added: WallMs,
+        micros: Range<u16>,
+        objects: &[stix::Object],
+    ) {
+        for (index, object) in objects.iter().enumerate() {
+            let offset = index * micros.len() / objects.len().max(micros.len());
+            let position = ObjectPosition {
+                date: WallUs::new(added, micros.start + offset as u16),
+                rank: index as u128 + 1,
+            };
+            self.offer(record, position, object);
+        }
+    }
+
     /// Leaves the objects from `end` on for later pages.
     pub(super) fn end_at(&mut self, end: ObjectPosition) {
         self.truncate(end);
@@ -155,6 +179,7 @@ impl<'q> Page<'q> {
         }
     }
 
+    /// Returns the response. Unless the page is empty, it has a [`PageEnd`] as an extension.
     pub(super) fn into_response(self) -> Response {
         let (Some((first, _)), Some((last, _))) =
             (self.items.first_key_value(), self.items.last_key_value())
@@ -179,11 +204,10 @@ impl<'q> Page<'q> {
             ("x-taxii-date-added-first", first.date.to_string()),
             (DATE_ADDED_LAST, last.date.to_string()),
         ];
-        (dates, taxii_response(StatusCode::OK, body)).into_response()
+        let end = Extension(PageEnd {
+            last: last.date,
+            has_more: self.end.is_some(),
+        });
+        (dates, end, taxii_response(StatusCode::OK, body)).into_response()
     }
-}
-
-/// Returns the date of the last object in the `response` for a page, if it has any.
-pub(super) fn last_date(response: &Response) -> Option<WallUs> {
-    timestamp(response.headers().get(DATE_ADDED_LAST)?.to_str().ok()?)
 }

@@ -12,8 +12,8 @@ use vatra_schema::foreign::named_uuid;
 use vatra_schema::view::WallUs;
 use vatra_stream::{Filter, StoreId};
 
-use super::page::Resource;
 use crate::selection::Selection;
+use crate::taxii_cursors::Poll;
 
 /// Sort position of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ pub(super) struct Query {
 }
 
 /// Parses a TAXII timestamp (section 2), truncating it to microseconds.
-pub(super) fn timestamp(text: &str) -> Option<WallUs> {
+fn timestamp(text: &str) -> Option<WallUs> {
     let fraction = text
         .strip_suffix('Z')?
         .split_once('.')
@@ -187,16 +187,10 @@ impl Query {
         }
     }
 
-    /// Returns a hash that is the same for all polls of one token with this query, or `None` if the request looks up certain objects.
-    pub(super) fn poll_key(&self, token: &str, resource: Resource) -> Option<u64> {
-        if self.ids.is_some() || self.versions.is_some() {
-            return None;
-        }
-
-        let Query { scope, types, .. } = self;
-        Some(fingerprint(&format!(
-            "{token} {scope} {resource:?} {types:?}"
-        )))
+    /// Returns what is the same for all polls of `token` in this collection.
+    pub(super) fn poll(&self, token: &str) -> Poll {
+        let Query { store, scope, .. } = self;
+        Poll(fingerprint(&format!("{store} {scope} {token}")))
     }
 
     /// Returns the position after which the page starts.

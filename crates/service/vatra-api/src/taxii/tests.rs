@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_formats::export::{History, Publisher};
-use vatra_node::read::{ArchiveEntry, ArchiveQuery, ExportedRecord};
+use vatra_node::read::{ArchiveEntry, ArchiveQuery, ExportKey, ExportedRecord};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{View, WallUs};
@@ -14,6 +14,7 @@ use super::objects::{CollectionKind, RecordPages, page};
 use super::page::Resource;
 use super::query::{ObjectPosition, Query};
 use crate::selection::Selection;
+use crate::taxii_cache::AlertCache;
 
 const STORE: StoreId = StoreId([1; 16]);
 
@@ -116,27 +117,24 @@ fn parse(query: &str, collection: &str) -> Query {
 impl RecordPages for &Alerts {
     fn audit(&mut self, _: RecordId, _: Tlp) {}
 
-    fn load(
-        &mut self,
-        entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord),
-    ) -> Result<(), Problem> {
+    fn cache_slot(&self, _: &ArchiveEntry) -> Option<(&AlertCache, ExportKey)> {
+        None
+    }
+
+    fn load(&self, entry: &ArchiveEntry) -> Result<Option<ExportedRecord>, Problem> {
         let history = History {
             created: entry.added,
             modified: entry.added,
             revisions: vec![entry.added],
             ..History::default()
         };
-        if let Some((_, view)) = self.0.iter().find(|(added, _)| *added == entry.added) {
-            render(&ExportedRecord {
-                view: view.clone(),
-                label: entry.summary.tlp,
-                history,
-                dates: vec![entry.added],
-            });
-        }
-
-        Ok(())
+        let found = self.0.iter().find(|(added, _)| *added == entry.added);
+        Ok(found.map(|(_, view)| ExportedRecord {
+            view: view.clone(),
+            label: entry.summary.tlp,
+            history,
+            dates: vec![entry.added],
+        }))
     }
 
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
@@ -287,21 +285,16 @@ impl RecordPages for ArchiveInUse {
         self.audited.push((record, label));
     }
 
-    fn load(
-        &mut self,
-        entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord),
-    ) -> Result<(), Problem> {
-        (&self.alerts).load(entry, |record| {
-            let mut dates = record.dates.clone();
-            dates.extend(self.revised_at);
-            render(&ExportedRecord {
-                view: record.view.clone(),
-                label: record.label,
-                history: record.history.clone(),
-                dates,
-            });
-        })
+    fn cache_slot(&self, _: &ArchiveEntry) -> Option<(&AlertCache, ExportKey)> {
+        None
+    }
+
+    fn load(&self, entry: &ArchiveEntry) -> Result<Option<ExportedRecord>, Problem> {
+        let mut record = (&self.alerts).load(entry)?;
+        if let Some(record) = &mut record {
+            record.dates.extend(self.revised_at);
+        }
+        Ok(record)
     }
 
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {

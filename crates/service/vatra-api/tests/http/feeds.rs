@@ -66,6 +66,10 @@ fn intelmq_list_hides_a_title_that_is_restricted_during_the_download() {
             |number| json!({"type": "domain", "value": format!("{title}.h{number}-c2.com")});
         let mut draft = alert(title);
         draft["indicators"] = (0..150).map(domain).collect();
+        if title == "Raised" {
+            draft["audience"] = json!(["UA"]);
+        }
+
         let created = client.json("POST", "/api/v1/alerts", &draft).json();
         ids.push(created["id"].as_str().unwrap().to_owned());
     }

@@ -17,8 +17,7 @@ use vatra_schema::foreign::inventory::ElementKind;
 use vatra_schema::response_elements::attribution;
 use vatra_schema::view::{ContactView, Contents};
 
-pub use self::indicators::IndicatorObject;
-use self::indicators::Indicators;
+pub use self::indicators::{IndicatorObject, Indicators};
 pub use self::shared::all_shared;
 use super::{
     History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid,
@@ -229,9 +228,10 @@ fn report_id(alert: RecordId) -> String {
 /// Returns the objects for an alert: its indicators and observables, the other objects that its report references, the
 /// report, the timeline notes and the translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
-    let objects = AlertObjects::of(publication);
+    let indicators = Indicators::of(publication);
+    let objects = AlertObjects::new(publication, &indicators);
     let mut list = objects.shared().to_vec();
-    list.extend(objects.indicators().iter().map(|it| objects.render(it)));
+    list.extend(indicators.objects.iter().map(|it| objects.render(it)));
     list.extend(objects.render_others());
     list
 }
@@ -240,14 +240,13 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
 pub struct AlertObjects<'a> {
     publication: Publication<'a>,
     builder: ObjectListBuilder<'a>,
-    indicators: Indicators<'a>,
+    indicators: &'a Indicators,
 }
 
 impl<'a> AlertObjects<'a> {
-    /// Lists the objects of an alert, and renders only the shared ones.
+    /// Renders only the shared objects of an alert. `indicators` must be those of `publication`.
     #[must_use]
-    pub fn of(publication: Publication<'a>) -> AlertObjects<'a> {
-        let indicators = Indicators::of(publication);
+    pub fn new(publication: Publication<'a>, indicators: &'a Indicators) -> AlertObjects<'a> {
         let mut builder = ObjectListBuilder::for_alert(publication);
         builder.set_author(publication.publisher, publication.alert.owner);
         if indicators.objects.iter().any(|it| it.kind == "indicator") {
@@ -267,15 +266,9 @@ impl<'a> AlertObjects<'a> {
         &self.builder.list
     }
 
-    /// Returns the current and withdrawn indicators, and the observables.
+    /// Renders one of [`Indicators::objects`].
     #[must_use]
-    pub fn indicators(&self) -> &[IndicatorObject<'a>] {
-        &self.indicators.objects
-    }
-
-    /// Renders one of [`AlertObjects::indicators`].
-    #[must_use]
-    pub fn render(&self, indicator: &IndicatorObject<'_>) -> Object {
+    pub fn render(&self, indicator: &IndicatorObject) -> Object {
         Cow::Owned(indicator.render(&self.builder, self.publication))
     }
 
@@ -299,7 +292,8 @@ impl<'a> AlertObjects<'a> {
             refs.push(objects.author.clone());
         }
 
-        let fields = report(publication, refs, &indicators.context);
+        let context = Vec::from_iter(indicators.context.iter().map(|it| &alert.indicators[*it]));
+        let fields = report(publication, refs, &context);
         let report_id = objects.add_version("report", record_uuid(alert.id), modified, fields);
 
         add_notes(&mut objects, publication, &report_id, &mut present);

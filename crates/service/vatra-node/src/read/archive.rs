@@ -24,7 +24,7 @@ use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::Summary;
 use vatra_stream::Filter;
 
-pub use self::export::{Export, ExportedRecord};
+pub use self::export::{Export, ExportKey, ExportedRecord};
 use super::keywords::KeywordMatches;
 use super::reader::RecordReader;
 use super::request::RequestGuard;
@@ -207,12 +207,6 @@ impl Archive {
     #[must_use]
     pub fn has_siblings(&self) -> bool {
         self.reader.catalog.context.site().has_siblings()
-    }
-
-    /// Returns the latest date that an earlier run of this node has served.
-    #[must_use]
-    pub fn served_before_start(&self) -> WallMs {
-        self.reader.catalog.unscoped.served.time_at_start()
     }
 
     /// Returns a number that changes whenever a selection or an export may have changed.

@@ -63,11 +63,6 @@ impl ServedFile {
         *self.saved.lock()
     }
 
-    /// Returns the latest timestamp that an earlier run of the node has served.
-    pub fn time_at_start(&self) -> WallMs {
-        self.time_at_start
-    }
-
     /// Returns whether an earlier run of the node may have served `revision`.
     pub fn was_served_before_start(&self, revision: &Revision) -> bool {
         // The time alone would also cover new revisions if it comes from a clock that was ahead.

@@ -21,33 +21,34 @@ use crate::indicators::observables;
 pub(crate) const WITHDRAWN_SUFFIX: &str = ".withdrawn.invalid";
 
 /// An indicator or observable of an alert that has not been rendered yet.
-pub struct IndicatorObject<'a> {
+pub struct IndicatorObject {
     /// The STIX type.
     pub kind: &'static str,
     /// The UUID in the object's ID.
     pub uuid: Uuid,
     /// Index of the revision that last changed the object.
     pub revision: usize,
-    content: Content<'a>,
+    content: Content,
 }
 
-enum Content<'a> {
-    Live(&'a Indicator),
+/// What an object is rendered from. Each number is an index into the alert's indicators.
+enum Content {
+    Live(usize),
     Withdrawn,
-    Observable(&'a Indicator, Box<Observable>),
+    Observable(usize, Box<Observable>),
 }
 
-/// The current and removed indicators of an alert.
+/// The current and removed indicators of an alert. It is valid only together with that alert and its history.
 #[derive(Default)]
-pub(super) struct Indicators<'a> {
-    pub(super) objects: Vec<IndicatorObject<'a>>,
-    /// The context values that no single observable represents.
-    pub(super) context: Vec<&'a Indicator>,
+pub struct Indicators {
+    pub(super) objects: Vec<IndicatorObject>,
+    /// The indexes of the context values that no single observable represents.
+    pub(super) context: Vec<usize>,
     /// The index of each observable in `objects`.
     observables: BTreeMap<Uuid, usize>,
 }
 
-impl IndicatorObject<'_> {
+impl IndicatorObject {
     /// Returns the STIX ID.
     #[must_use]
     pub fn id(&self) -> String {
@@ -60,19 +61,24 @@ impl IndicatorObject<'_> {
         publication: Publication<'_>,
     ) -> Value {
         let modified = publication.history.version(self.revision);
+        let items = &publication.alert.indicators;
         let fields = match &self.content {
-            Content::Live(item) => indicator(publication, item, self.uuid, self.revision),
+            Content::Live(index) => {
+                indicator(publication, &items[*index], self.uuid, self.revision)
+            }
             Content::Withdrawn => withdrawn(publication, self.uuid),
-            Content::Observable(item, value) => {
-                return observable(objects, self.id(), item, value, modified);
+            Content::Observable(index, value) => {
+                return observable(objects, self.id(), &items[*index], value, modified);
             }
         };
         objects.complete(self.kind, self.uuid, modified, fields)
     }
 }
 
-impl<'a> Indicators<'a> {
-    pub(super) fn of(publication: Publication<'a>) -> Indicators<'a> {
+impl Indicators {
+    /// Lists the indicators of an alert, without rendering them.
+    #[must_use]
+    pub fn of(publication: Publication<'_>) -> Indicators {
         let Publication { alert, history, .. } = publication;
         let mut all = Indicators::default();
         let groups = publication.indicators();
@@ -81,17 +87,21 @@ impl<'a> Indicators<'a> {
             let Some(item) = publication.representative(group, history.time_of(revision)) else {
                 continue;
             };
+            let index = alert
+                .indicators
+                .element_offset(item)
+                .expect("a group has only indicators of its alert");
 
             if publication.is_cancelled() {
                 all.add(uuid, revision, Content::Withdrawn);
             } else if alert.is_context(item) {
-                all.add_context(publication, item, revision);
+                all.add_context(publication, index, revision);
                 // An earlier revision may have served the value as a live indicator.
                 if revision > 0 {
                     all.add(uuid, revision, Content::Withdrawn);
                 }
             } else {
-                all.add(uuid, revision, Content::Live(item));
+                all.add(uuid, revision, Content::Live(index));
             }
         }
 
@@ -101,7 +111,13 @@ impl<'a> Indicators<'a> {
         all
     }
 
-    fn add(&mut self, uuid: Uuid, revision: usize, content: Content<'a>) {
+    /// Returns the current and withdrawn indicators, and the observables.
+    #[must_use]
+    pub fn objects(&self) -> &[IndicatorObject] {
+        &self.objects
+    }
+
+    fn add(&mut self, uuid: Uuid, revision: usize, content: Content) {
         self.objects.push(IndicatorObject {
             kind: "indicator",
             uuid,
@@ -111,12 +127,13 @@ impl<'a> Indicators<'a> {
     }
 
     /// Adds the observables of a context value. Their IDs derive from their values, because they cannot be updated.
-    fn add_context(&mut self, publication: Publication<'a>, item: &'a Indicator, revision: usize) {
+    fn add_context(&mut self, publication: Publication<'_>, index: usize, revision: usize) {
+        let item = &publication.alert.indicators[index];
         let values = observables(item);
         let is_plain = ValueType::of(&item.kind).is_some()
             && matches!(&values[..], [only] if observable_type(only).is_some());
         if !is_plain {
-            self.context.push(item);
+            self.context.push(index);
         }
 
         for value in values {
@@ -128,13 +145,13 @@ impl<'a> Indicators<'a> {
                 kind,
                 uuid: publication.uuid(ElementKind::Indicator, &key),
                 revision,
-                content: Content::Observable(item, Box::new(value)),
+                content: Content::Observable(index, Box::new(value)),
             };
 
             // The oldest indicator that has the value dates it, so that no removal moves it behind a client's cursor.
             match self.observables.get(&object.uuid) {
-                Some(&index) if revision < self.objects[index].revision => {
-                    self.objects[index] = object
+                Some(&slot) if revision < self.objects[slot].revision => {
+                    self.objects[slot] = object
                 }
                 Some(_) => {}
                 None => {

@@ -8,12 +8,12 @@ use vatra_projection::listing::{Corrections, Revision};
 use vatra_projection::views::Detail;
 use vatra_projection::views::exports::{ContentRows, Horizon, Residue, RevisionRow};
 use vatra_protocol::exercise::Exercise;
-use vatra_protocol::{RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::audit::is_restricted;
 use vatra_runtime::errors::{disk_error, store_read_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::{AlertView, View, WallUs};
+use vatra_schema::view::{AlertView, Summary, View, WallUs};
 use vatra_store::Snapshot;
 
 use super::gone_sightings::gone_sightings;
@@ -52,6 +52,23 @@ impl ExportedRecord {
             publisher,
         })
     }
+}
+
+/// Everything that decides what [`Export::load`] returns for an entry, and from which date it is listed. Equal keys allow
+/// a cache to reuse the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ExportKey {
+    record: RecordId,
+    latest: Position,
+    added: WallMs,
+    modified: WallMs,
+    listed_from: WallMs,
+    summary: Summary,
+    is_hidden: bool,
+    /// A record can lose changes without a new position, as in a quarantine.
+    epoch: u64,
+    clearance: Tlp,
+    is_constituent: bool,
 }
 
 /// A document that is being rendered from the records of an archive.
@@ -104,6 +121,41 @@ impl Export<'_> {
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
         self.include_in(entry, Detail::Whole, None, render)
+    }
+
+    /// Loads the record of `entry` like [`Export::include`], but audits nothing. The caller must
+    /// [note](Export::include_cached) the records that it adds to the document.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn load(&self, entry: &ArchiveEntry) -> Result<Option<ExportedRecord>, ServiceError> {
+        self.read(entry, |records| {
+            load(records, entry, Detail::Whole, None, &self.erased)
+        })
+    }
+
+    /// Returns the key under which the record of `entry` can be cached, or `None` if it has changed since its selection.
+    /// The key must be read before the record.
+    #[must_use]
+    pub fn key(&self, entry: &ArchiveEntry) -> Option<ExportKey> {
+        let records = self.archive.reader.records();
+        let row = records.lock_listing().get_any(entry.record).copied()?;
+        if row.modified != entry.modified || row.summary != entry.summary {
+            return None;
+        }
+
+        Some(ExportKey {
+            record: row.record,
+            latest: row.latest,
+            added: row.added,
+            modified: row.modified,
+            listed_from: entry.listed_from,
+            summary: row.summary,
+            is_hidden: row.is_hidden,
+            epoch: records.views.cache_epoch(),
+            clearance: records.scope.clearance(),
+            is_constituent: records.scope.is_constituent(),
+        })
     }
 
     /// Like [`Export::include`], for a document that names no element of the record.
