@@ -14,6 +14,7 @@ pub mod caller;
 pub mod clock;
 pub mod disk;
 pub mod errors;
+pub mod list_version;
 pub mod metrics;
 pub mod redaction;
 

@@ -1,11 +1,11 @@
-//! The schema of the index, and the document of an alert.
+//! The schema of the index, and the documents of an alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tantivy::TantivyDocument;
 use tantivy::schema::{
     BytesOptions, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
 };
+use tantivy::{TantivyDocument, Term};
 use vatra_formats::indicators::observables;
 use vatra_protocol::MemberCode;
 use vatra_schema::alert_elements::Indicator;
@@ -19,11 +19,12 @@ use crate::words::normalize;
 
 /// Name of the analyser. It is part of the schema, so raising its number rebuilds existing indexes. Raise it with every
 /// change to the terms of a document.
-pub(crate) const ANALYZER: &str = "vatra-5";
+pub(crate) const ANALYZER: &str = "vatra-6";
 
 pub(crate) const KEY_NAME: &str = "key";
 pub(crate) const VERSION_NAME: &str = "version";
 
+/// The key of the alert, and the [`Section`] of the document.
 pub(crate) const KEY: Field = Field::from_field_id(0);
 const VERSION: Field = Field::from_field_id(1);
 /// The words of all text.
@@ -38,6 +39,86 @@ pub(crate) const CONTEXT: Field = Field::from_field_id(5);
 pub(crate) const SIGHTED: Field = Field::from_field_id(6);
 /// The text form of each [`Keyword`].
 pub(crate) const KEYWORDS: Field = Field::from_field_id(7);
+
+/// The term of [`VALUES`] that every document of a [`Section::List`] has.
+pub(crate) const LIST_MARKER: &[u8] = &[2];
+
+/// Number of values or texts in one document of a list, which is about the size of a small alert.
+///
+/// tantivy selects the segments to merge by their numbers of documents. It would take a segment with one huge document for
+/// a small one, and rewrite it after every few commits.
+const LIST_DOCUMENT_TERMS: usize = 32;
+
+/// The part of an alert that a document holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Section {
+    /// The one document that every alert has.
+    Main = 0,
+    /// A share of the terms of a long list of indicators. Each value is in only one of these documents.
+    List = 1,
+}
+
+impl Section {
+    /// Splits a value of [`KEY`] into the key of the alert and the section.
+    pub(crate) fn decode(value: u64) -> (u64, Section) {
+        let section = if value.is_multiple_of(2) {
+            Section::Main
+        } else {
+            Section::List
+        };
+        (value / 2, section)
+    }
+
+    /// Returns the term that selects this section of the alert `key`.
+    pub(crate) fn term(self, key: u64) -> Term {
+        Term::from_field_u64(KEY, self.encode(key))
+    }
+
+    fn encode(self, key: u64) -> u64 {
+        key * 2 + self as u64
+    }
+}
+
+/// A document that is being built.
+pub(crate) struct Document {
+    pub(crate) fields: TantivyDocument,
+    /// Its approximate size.
+    pub(crate) bytes: usize,
+}
+
+impl Document {
+    fn new(key: u64, section: Section, version: u64) -> Document {
+        let mut fields = TantivyDocument::new();
+        fields.add_u64(KEY, section.encode(key));
+        fields.add_u64(VERSION, version);
+        if section == Section::List {
+            fields.add_bytes(VALUES, LIST_MARKER);
+        }
+
+        Document { fields, bytes: 0 }
+    }
+
+    fn add_term(&mut self, field: Field, term: &[u8]) {
+        self.bytes += term.len();
+        self.fields.add_bytes(field, term);
+    }
+
+    fn add_value(&mut self, field: Field, term: &[u8], usage: &TermUsage) {
+        self.bytes += 2 * term.len();
+        self.fields.add_bytes(field, term);
+        if !usage.is_for_detection {
+            self.fields.add_bytes(CONTEXT, &qualified(field, term));
+        }
+        if usage.is_sighted {
+            self.fields.add_bytes(SIGHTED, &qualified(field, term));
+        }
+    }
+
+    fn add_text(&mut self, text: &str) {
+        self.bytes += text.len();
+        self.fields.add_text(TEXT, normalize(text));
+    }
+}
 
 pub(crate) fn schema() -> Schema {
     let mut schema = Schema::builder();
@@ -85,44 +166,61 @@ pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Ind
     all
 }
 
-/// Builds the document of `alert`, and returns it with its approximate size in bytes.
-pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocument, usize) {
-    let mut document = TantivyDocument::new();
-    document.add_u64(KEY, key);
-    document.add_u64(VERSION, version.into());
-
+/// Builds the main document of `alert`.
+pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> Document {
     let mut texts = searchable_texts(alert);
     let mut markers = BTreeSet::new();
     let terms = indicator_terms(alert, &mut texts, &mut markers);
     for id in alert.related.iter().chain(&alert.supersedes) {
         markers.insert(encode_link(*id));
     }
-    for marker in &markers {
-        document.add_bytes(VALUES, marker);
-    }
 
-    let mut bytes = 0;
-    for keyword in Keyword::of_alert(alert) {
-        let term = keyword.to_string();
-        bytes += term.len();
-        document.add_bytes(KEYWORDS, term.as_bytes());
+    let mut document = Document::new(key, Section::Main, version.into());
+    for marker in &markers {
+        document.add_term(VALUES, marker);
     }
-    for ((field, term), usage) in terms {
-        bytes += 2 * term.len();
-        document.add_bytes(field, &term);
-        if !usage.is_for_detection {
-            document.add_bytes(CONTEXT, &qualified(field, &term));
-        }
-        if usage.is_sighted {
-            document.add_bytes(SIGHTED, &qualified(field, &term));
-        }
+    for keyword in Keyword::of_alert(alert) {
+        document.add_term(KEYWORDS, keyword.to_string().as_bytes());
+    }
+    for ((field, term), usage) in &terms {
+        document.add_value(*field, term, usage);
     }
     for text in texts {
-        bytes += text.len();
-        document.add_text(TEXT, normalize(text));
+        document.add_text(text);
     }
 
-    (document, bytes)
+    document
+}
+
+/// Builds the documents that hold only the indicators of `alert`.
+pub(crate) fn build_list(key: u64, version: u64, alert: &AlertView) -> Vec<Document> {
+    let mut texts = Vec::new();
+    let mut markers = BTreeSet::new();
+    let terms = Vec::from_iter(indicator_terms(alert, &mut texts, &mut markers));
+    let new_document = || Document::new(key, Section::List, version);
+
+    let mut first = new_document();
+    for marker in &markers {
+        first.add_term(VALUES, marker);
+    }
+
+    let mut documents = vec![first];
+    for chunk in terms.chunks(LIST_DOCUMENT_TERMS) {
+        let mut document = new_document();
+        for ((field, term), usage) in chunk {
+            document.add_value(*field, term, usage);
+        }
+        documents.push(document);
+    }
+    for chunk in texts.chunks(LIST_DOCUMENT_TERMS) {
+        let mut document = new_document();
+        for text in chunk {
+            document.add_text(text);
+        }
+        documents.push(document);
+    }
+
+    documents
 }
 
 /// What the indicators that share a term have in common.

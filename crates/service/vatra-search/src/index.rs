@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use tantivy::directory::{Directory, RamDirectory, TerminatingWrite};
 use tantivy::index::SegmentMeta;
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy, NoMergePolicy};
-use tantivy::{IndexReader, IndexSettings, IndexWriter, ReloadPolicy, TantivyError, Term};
+use tantivy::{IndexReader, IndexSettings, IndexWriter, ReloadPolicy, TantivyError};
 use thiserror::Error;
 use vatra_schema::view::AlertView;
 
 use crate::directory::FileDirectory;
+use crate::document::{Document, Section};
 use crate::{Searcher, document, words};
 
 /// Name of the file in an index directory that the index leaves alone, for the saved index of sealed alerts.
@@ -209,25 +210,47 @@ impl Index {
         self.uncommitted.unwrap_or(0)
     }
 
-    /// Adds `alert`, which must include the indicators of its parts. An earlier document with `key` must be removed
-    /// first. `version` is returned by [`Searcher::for_each_document`].
+    /// Adds `alert`, with the indicators that it includes. An earlier version with `key` must be removed first. `version`
+    /// is returned by [`Searcher::for_each_document`].
     ///
     /// # Errors
     /// Fails if the writer has failed.
     pub fn add(&mut self, key: u64, version: u32, alert: &AlertView) -> Result<(), IndexError> {
-        let (document, bytes) = document::build(key, version, alert);
-        self.writer()?.add_document(document)?;
-        *self.uncommitted.get_or_insert(0) += bytes;
+        self.add_document(document::build(key, version, alert))
+    }
+
+    /// Adds only the indicators of `alert`, as a list that can stay when the rest is replaced. [Add](Index::add) the rest
+    /// without them, in the same commit. `version` is returned by [`Searcher::list_version`].
+    ///
+    /// # Errors
+    /// Fails if the writer has failed.
+    pub fn add_list(
+        &mut self,
+        key: u64,
+        version: u64,
+        alert: &AlertView,
+    ) -> Result<(), IndexError> {
+        for document in document::build_list(key, version, alert) {
+            self.add_document(document)?;
+        }
         Ok(())
     }
 
-    /// Removes the document with `key`, if there is one. Its terms stay in the files until [`Index::purge`].
+    /// Removes the alert with `key`, if there is one. Its terms stay in the files until [`Index::purge`].
     ///
     /// # Errors
     /// Fails if the writer cannot be created.
     pub fn remove(&mut self, key: u64) -> Result<(), IndexError> {
-        self.writer()?
-            .delete_term(Term::from_field_u64(document::KEY, key));
+        self.writer()?.delete_term(Section::List.term(key));
+        self.remove_except_list(key)
+    }
+
+    /// Like [`Index::remove`], but keeps the alert's list for a version that is added in the same commit.
+    ///
+    /// # Errors
+    /// Fails if the writer cannot be created.
+    pub fn remove_except_list(&mut self, key: u64) -> Result<(), IndexError> {
+        self.writer()?.delete_term(Section::Main.term(key));
         self.uncommitted.get_or_insert(0);
         Ok(())
     }
@@ -297,6 +320,12 @@ impl Index {
                 Ok(())
             }
         })
+    }
+
+    fn add_document(&mut self, document: Document) -> Result<(), IndexError> {
+        self.writer()?.add_document(document.fields)?;
+        *self.uncommitted.get_or_insert(0) += document.bytes;
+        Ok(())
     }
 
     fn writer(&mut self) -> Result<&mut IndexWriter, IndexError> {

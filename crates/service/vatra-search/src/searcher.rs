@@ -18,7 +18,8 @@ use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::observable::Observable;
 
 use crate::document::{
-    CONTAINERS, CONTEXT, KEY, KEY_NAME, KEYWORDS, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
+    CONTAINERS, CONTEXT, KEY_NAME, KEYWORDS, LIST_MARKER, SIGHTED, Section, TEXT, VALUES,
+    VERSION_NAME, qualified,
 };
 use crate::index::guarded;
 use crate::query::Clause;
@@ -84,11 +85,11 @@ impl Searcher {
     pub fn find(&self, query: &Query) -> Result<Vec<u64>, IndexError> {
         let mut lookup = self.lookup()?;
         guarded(|| {
-            let clauses = query
-                .0
-                .iter()
-                .map(|clause| self.translate(clause, &mut lookup));
-            let clauses = clauses.collect::<Result<_, _>>()?;
+            let mut clauses = Vec::new();
+            for clause in &query.0 {
+                let clause = self.translate(clause, &mut lookup)?;
+                clauses.push(self.including_lists(clause, &lookup)?);
+            }
             self.keys_matching(clauses, &lookup)
         })
     }
@@ -106,6 +107,35 @@ impl Searcher {
         guarded(|| self.keys_matching(clauses, &lookup))
     }
 
+    /// Extends `clause` to the main documents of the alerts whose lists match it, where the other clauses may match.
+    fn including_lists(
+        &self,
+        clause: Box<dyn EngineQuery>,
+        lookup: &Lookup<'_>,
+    ) -> Result<Box<dyn EngineQuery>, IndexError> {
+        let marker = phrase(vec![Term::from_field_bytes(VALUES, LIST_MARKER)]);
+        let in_lists = BooleanQuery::intersection(vec![marker, clause.as_ref().box_clone()]);
+        let weight = in_lists.weight(EnableScoring::disabled_from_searcher(&self.0))?;
+
+        let mut keys = HashSet::new();
+        for segment in &lookup.segments {
+            if segment.values.terms().get(LIST_MARKER)?.is_some() {
+                weight.for_each_no_score(segment.reader, &mut |documents| {
+                    keys.extend(documents.iter().filter_map(|it| segment.key_of(*it)));
+                })?;
+            }
+        }
+
+        if keys.is_empty() {
+            return Ok(clause);
+        }
+        Ok(Box::new(BooleanQuery::union(vec![
+            clause,
+            main_documents(keys),
+        ])))
+    }
+
+    /// Returns the keys of the main documents that match all `clauses`.
     fn keys_matching(
         &self,
         clauses: Vec<Box<dyn EngineQuery>>,
@@ -117,11 +147,11 @@ impl Searcher {
         let mut keys = Vec::new();
         for segment in &lookup.segments {
             weight.for_each_no_score(segment.reader, &mut |documents| {
-                keys.extend(
-                    documents
-                        .iter()
-                        .filter_map(|document| segment.key_of(*document)),
-                );
+                for &document in documents {
+                    if let Some((key, Section::Main)) = segment.identify(document) {
+                        keys.push(key);
+                    }
+                }
             })?;
         }
 
@@ -154,7 +184,7 @@ impl Searcher {
         })
     }
 
-    /// Calls `visit` with the key and version of every document.
+    /// Calls `visit` with the key and version of every alert.
     ///
     /// # Errors
     /// Fails if the index is unreadable or corrupt.
@@ -166,10 +196,34 @@ impl Searcher {
                 for document in reader.doc_ids_alive() {
                     let key = keys.first(document).ok_or(IndexError::Corrupt)?;
                     let version = versions.first(document).ok_or(IndexError::Corrupt)?;
-                    visit(key, version as u32);
+                    if let (key, Section::Main) = Section::decode(key) {
+                        visit(key, version as u32);
+                    }
                 }
             }
             Ok(())
+        })
+    }
+
+    /// Returns the version of the [list](crate::Index::add_list) of the alert `key`, or `None` if it has no list.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn list_version(&self, key: u64) -> Result<Option<u64>, IndexError> {
+        let term = Section::List.term(key);
+        guarded(|| {
+            for reader in self.0.segment_readers() {
+                let keys = reader.inverted_index(term.field())?;
+                let Some(postings) = keys.get_term_info(&term)? else {
+                    continue;
+                };
+
+                let mut all = documents(&keys, &postings)?.into_iter();
+                if let Some(document) = all.find(|it| !reader.is_deleted(*it)) {
+                    return Ok(reader.fast_fields().u64(VERSION_NAME)?.first(document));
+                }
+            }
+            Ok(None)
         })
     }
 
@@ -235,14 +289,19 @@ impl Searcher {
                     for segment in &lookup.segments {
                         keys.extend(segment.find_phrase_prefix(&words, prefix)?);
                     }
-                    let keys = keys.into_iter().map(|key| Term::from_field_u64(KEY, key));
-                    alternatives.push(Box::new(TermSetQuery::new(keys)));
+                    alternatives.push(main_documents(keys));
                 }
             }
         }
 
         Ok(Box::new(BooleanQuery::union(alternatives)))
     }
+}
+
+/// Returns the query for the main documents of the alerts with these `keys`.
+fn main_documents(keys: impl IntoIterator<Item = u64>) -> Box<dyn EngineQuery> {
+    let terms = keys.into_iter().map(|key| Section::Main.term(key));
+    Box::new(TermSetQuery::new(terms))
 }
 
 /// Returns a text that sorts after every word that starts with `prefix`.
@@ -427,13 +486,18 @@ impl Segment<'_> {
         }
     }
 
-    /// Returns the key of `document`, unless it has been removed.
+    /// Returns the key of the alert of `document`, unless that has been removed.
     fn key_of(&self, document: DocId) -> Option<u64> {
+        self.identify(document).map(|(key, _)| key)
+    }
+
+    /// Like [`Segment::key_of`], and also returns the section of `document`.
+    fn identify(&self, document: DocId) -> Option<(u64, Section)> {
         if self.reader.is_deleted(document) {
             return None;
         }
 
-        self.keys.first(document)
+        self.keys.first(document).map(Section::decode)
     }
 
     /// Returns the keys of the documents in which `words` are directly followed by a word that starts with `prefix`.

@@ -3,6 +3,7 @@ use std::fs;
 
 use proptest::prelude::*;
 use serde_json::json;
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::observable::Observable;
 use vatra_schema::view::{AlertView, View};
 
@@ -232,6 +233,47 @@ fn purge_removes_terms_from_files() {
             .intersection(&names())
             .all(|file| file.extension().unwrap() == "json")
     );
+}
+
+#[test]
+fn list_is_searched_with_the_rest_of_its_alert_and_outlives_its_versions() {
+    let mut values = Vec::from_iter((0..100).map(|number| format!("h{number}.bad.example")));
+    values.extend(["203.0.113.0/24", "Invoice 2027.pdf"].map(String::from));
+    let list = listing(&Vec::from_iter(values.iter().map(String::as_str)));
+    let titled = |title| alert(json!({"title": title}));
+
+    let mut index = Index::in_memory().unwrap();
+    index.add_list(0, 9, &list).unwrap();
+    let mut index = fill(index, &[titled("Wiper"), titled("Phishing")]);
+
+    index.remove_except_list(0).unwrap();
+    let mut index = fill(index, &[titled("Ransomware")]);
+
+    let cases: [(&str, &[u64]); 6] = [
+        ("ransomware h1.bad.example h99.bad.example", &[0]),
+        ("203.0.113.7 invoice ransom*", &[0]),
+        ("\"invoice 20\"* ransomware", &[0]),
+        ("bad.example", &[0]),
+        ("wiper h1.bad.example", &[]),
+        ("phishing h1.bad.example", &[]),
+    ];
+    for (text, expected) in cases {
+        assert_eq!(find(&index, text), expected, "{text}");
+    }
+    assert_eq!(hits(&index, "bad.example").len(), 1);
+
+    let searcher = index.searcher();
+    let unsighted = KeywordCondition::None(vec![Keyword::Sighted]);
+    assert_eq!(searcher.find_by_keywords(&[unsighted]).unwrap().len(), 2);
+    assert_eq!(
+        [0, 1].map(|key| searcher.list_version(key).unwrap()),
+        [Some(9), None]
+    );
+
+    index.remove(0).unwrap();
+    index.purge().unwrap();
+    assert_eq!(index.searcher().list_version(0).unwrap(), None);
+    assert!(!index.searcher().has_term("h1.bad.example").unwrap());
 }
 
 #[test]

@@ -17,17 +17,18 @@ use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
 use vatra_formats::export::blocklist::{
-    Exemption, Format, Policy, Readership, Segment, Selection, ValueSet, WriteTimes,
+    Exemption, Format, Policy, Readership, Segment, SegmentBuilder, Selection, ValueSet, WriteTimes,
 };
 use vatra_formats::origin::federation_id;
 use vatra_projection::listing::ListRow;
 use vatra_projection::views::Views;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
+use vatra_runtime::list_version::{LatestRevision, list_version};
 use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
 use vatra_schema::observable::{Observable, ValueType};
-use vatra_schema::view::{AlertView, ItemTag, Recency, View};
+use vatra_schema::view::{ItemTag, Recency, View};
 use vatra_store::Snapshot;
 use vatra_transport::DialAddress;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -82,6 +83,14 @@ struct State {
     generation: u64,
     /// The selections of this generation, by their readers and the age that they reach.
     selections: BTreeMap<(Readership, Age), Arc<Selection>>,
+}
+
+/// What a new segment has got of an alert.
+enum Outcome {
+    /// The earlier decisions still hold.
+    Kept,
+    Decided,
+    Missing,
 }
 
 /// Determines the age of an alert from the summaries in the listing.
@@ -366,7 +375,12 @@ impl State {
     }
 
     /// Returns the rows of the alerts that belong in the segment `number`.
-    fn rows_of(&self, records: &VisibleRecords<'_>, number: u64, ages: &Ages) -> Vec<ListRow> {
+    fn rows_of(
+        &self,
+        records: &VisibleRecords<'_>,
+        number: u64,
+        ages: &Ages,
+    ) -> Vec<(ListRow, LatestRevision)> {
         let age = Age::of_segment(number);
         let before = Position((number / 2 * Segment::ALERTS_MAX).saturating_sub(1));
 
@@ -374,16 +388,17 @@ impl State {
         let in_range = listing
             .all_after(before)
             .take_while(|row| segment_of(row, age) == number);
-        let mut rows = Vec::from_iter(in_range.filter(|row| is_indexed(row)).copied());
+        let indexed = in_range.filter(|row| is_indexed(row));
+        let mut rows = Vec::from_iter(indexed.map(|row| (*row, LatestRevision::of(&listing, row))));
         drop(listing);
 
         match age {
-            Age::Current => rows.retain(|row| ages.of(row) == Age::Current),
+            Age::Current => rows.retain(|(row, _)| ages.of(row) == Age::Current),
             // Take the rest, so that an alert whose age changes during the update is not missing from both segments.
             Age::Old => {
                 let current = self.segments.get(&(number - 1));
                 let taken = BTreeSet::from_iter(current.iter().flat_map(|it| it.alerts()));
-                rows.retain(|row| !taken.contains(&row.record));
+                rows.retain(|(row, _)| !taken.contains(&row.record));
             }
         }
         rows
@@ -393,23 +408,38 @@ impl State {
         &mut self,
         records: &VisibleRecords<'_>,
         number: u64,
-        rows: &[ListRow],
+        rows: &[(ListRow, LatestRevision)],
         now: WallMs,
     ) -> anyhow::Result<()> {
         let previous = self.segments.get(&number).cloned().unwrap_or_default();
         let mut builder = previous.successor(&self.policy, now);
         let mut fingerprint = 0;
-        for row in rows {
+        let mut is_changed = rows.len() != previous.alerts().count();
+        for (row, revision) in rows {
             let version = version_of(row);
             if !builder.keep(row.record, version) {
-                match load(records.views, &*records.snapshot()?, row) {
-                    Ok(Some((alert, written))) => builder.add(&alert, version, &written),
+                let outcome = decide(
+                    &mut builder,
+                    records.views,
+                    &*records.snapshot()?,
+                    row,
+                    *revision,
+                );
+                is_changed |= !matches!(outcome, Ok(Outcome::Kept));
+                match outcome {
+                    Ok(Outcome::Kept | Outcome::Decided) => {}
                     Err(error) if error.is_io() => return Err(error.into()),
                     // The node's status reports corruption. The fingerprint now differs, so the next update tries again.
                     _ => continue,
                 }
             }
             fingerprint ^= version;
+        }
+
+        // A new generation would have every selection and file made again.
+        if !is_changed && !rows.is_empty() {
+            self.fingerprints.insert(number, fingerprint);
+            return Ok(());
         }
 
         if rows.is_empty() {
@@ -470,22 +500,36 @@ impl Ages {
     }
 }
 
-/// Loads the alert of `row` with its parts, and the times from which its undated indicators age.
-fn load(
+/// Adds the decisions about the alert of `row` to `builder`. Reads its parts only if those can have changed.
+fn decide(
+    builder: &mut SegmentBuilder<'_>,
     views: &Views,
     snapshot: &Snapshot,
     row: &ListRow,
-) -> vatra_projection::Result<Option<(Box<AlertView>, WriteTimes)>> {
-    let Some(View::Alert(alert)) = views.whole_view(snapshot, row.record)? else {
-        return Ok(None);
+    revision: LatestRevision,
+) -> vatra_projection::Result<Outcome> {
+    let Some(View::Alert(mut alert)) = views.shown_view(snapshot, row.record)? else {
+        return Ok(Outcome::Missing);
     };
+
+    let mut version = version_of(row);
+    if let Some(list) = list_version(snapshot, &alert, revision)? {
+        if builder.keep(row.record, list) {
+            return Ok(Outcome::Kept);
+        }
+
+        version = list;
+        let parts = views.part_views(snapshot, &alert)?;
+        alert.inline_parts(parts);
+    }
 
     let written = if row.latest == row.created {
         WriteTimes::new()
     } else {
         write_times(views, snapshot, &alert)?
     };
-    Ok(Some((alert, written)))
+    builder.add(&alert, version, &written);
+    Ok(Outcome::Decided)
 }
 
 fn host_of(url: &str) -> Option<Observable> {

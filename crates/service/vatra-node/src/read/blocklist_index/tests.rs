@@ -286,3 +286,43 @@ fn files_equal_those_from_all_alerts_for_any_lifetimes_and_time() {
         }
     }
 }
+
+#[test]
+fn long_list_is_decided_again_after_a_false_positive_but_not_after_a_comment() {
+    let mut history = History::default();
+    let alert = history.publish("long", 0, large(Some(1), seen("203.0.113.5", 1)));
+
+    let mut state = State::default();
+    let mut update = |history: &History| {
+        history.read_at(NOW, |records| {
+            // Each read has a new listing, which does not count its changes.
+            state.listing_changes = None;
+            let selection = select(
+                &mut state,
+                records,
+                &policy(Settings::default()),
+                Age::Current,
+            );
+            let is_listed = write(&selection, Format::Ipv4).contains(&"203.0.113.5".to_owned());
+            (state.generation, is_listed)
+        })
+    };
+    let response = |set: &str, element: Value| {
+        let add = Op::Add {
+            set: set.into(),
+            key: "r".into(),
+            value: vatra_schema::Value::Text(element.to_string()),
+        };
+        edit(alert, SectionId::Response(member(LT)), Vec::new(), add)
+    };
+    let (generation, _) = update(&history);
+
+    let comment =
+        json!({"id": "r", "number": 1, "at": NOW, "by": "Desk", "text": "Seen here too."});
+    history.write(LT, &response("comments", comment));
+    assert_eq!(update(&history), (generation, true));
+
+    let report = json!({"id": "r", "kind": "false-positive", "of": "z"});
+    history.write(LT, &response("sightings", report));
+    assert!(!update(&history).1);
+}

@@ -15,15 +15,17 @@ use anyhow::Context;
 use parking_lot::MutexGuard;
 use vatra_projection::listing::ListRow;
 use vatra_projection::rows::garbage;
+use vatra_projection::views::Views;
 use vatra_protocol::Position;
 use vatra_schema::RecordKind;
-use vatra_schema::view::View;
+use vatra_schema::view::{AlertView, View};
 use vatra_search::{Index, IndexError};
-use vatra_store::PAGE_ROWS_MAX;
+use vatra_store::{PAGE_ROWS_MAX, Snapshot};
 
 use super::State;
 use super::sealed_file::SealedFile;
 use crate::disk::RESERVED_BYTES;
+use crate::list_version::{LatestRevision, list_version};
 use crate::threads::driver::DriverHandle;
 
 /// Interval at which the backlog is checked while no search is waiting.
@@ -92,6 +94,60 @@ struct Indexes {
     verified_at: Instant,
     /// Whether a sealed alert has been left out for lack of memory.
     is_full: bool,
+}
+
+/// What must be indexed of an alert.
+struct Content {
+    alert: Box<AlertView>,
+    list: List,
+}
+
+/// The state of the indicators of an alert.
+#[derive(PartialEq, Eq)]
+enum List {
+    /// They are few, and are indexed with the rest.
+    Short,
+    /// The index has them already, so they were not read.
+    Unchanged,
+    /// They have this version.
+    Changed(u64),
+}
+
+impl Content {
+    /// Reads the alert of `row`, and its parts unless their version is `indexed_list`.
+    fn read(
+        views: &Views,
+        snapshot: &Snapshot,
+        row: &ListRow,
+        revision: LatestRevision,
+        indexed_list: Option<u64>,
+    ) -> vatra_projection::Result<Option<Content>> {
+        let Some(View::Alert(mut alert)) = views.shown_view(snapshot, row.record)? else {
+            return Ok(None);
+        };
+
+        let list = match list_version(snapshot, &alert, revision)? {
+            None => List::Short,
+            version if version == indexed_list => List::Unchanged,
+            Some(version) => {
+                let parts = views.part_views(snapshot, &alert)?;
+                alert.inline_parts(parts);
+                List::Changed(version)
+            }
+        };
+        Ok(Some(Content { alert, list }))
+    }
+
+    fn add_to(mut self, index: &mut Index, row: &ListRow) -> Result<(), IndexError> {
+        if let List::Changed(version) = self.list {
+            index.add_list(row.created.0, version, &self.alert)?;
+        }
+        if self.list != List::Short {
+            self.alert.indicators.clear();
+        }
+
+        index.add(row.created.0, version_of(row), &self.alert)
+    }
 }
 
 impl Indexer {
@@ -416,38 +472,50 @@ impl Indexer {
 
             // Read the rows before taking the snapshot, so that no document is older than its version.
             let listing = shared.listing.read();
-            let rows = Vec::from_iter(
-                batch
-                    .iter()
-                    .filter_map(|key| listing.created_at(Position(*key)).copied()),
-            );
+            let rows = batch
+                .iter()
+                .filter_map(|key| listing.created_at(Position(*key)));
+            let alerts = rows.filter(|row| row.summary.record_kind == RecordKind::Alert);
+            let alerts =
+                Vec::from_iter(alerts.map(|row| (*row, LatestRevision::of(&listing, row))));
             drop(listing);
 
             let snapshot = shared.views.reader.snapshot()?;
-            for row in rows
-                .iter()
-                .filter(|row| row.summary.record_kind == RecordKind::Alert)
-            {
-                let view = match shared.views.whole_view(&snapshot, row.record) {
-                    Err(error) if error.is_io() => {
-                        Err(error).context("failed to read the store")?
-                    }
-                    // A corrupt record gets a new stream row once it is repaired.
-                    view => view.ok().flatten(),
-                };
+            for (row, revision) in &alerts {
+                let key = row.created.0;
+                let is_replaced = key <= indexes.key_max;
+                indexes.key_max = indexes.key_max.max(key);
 
                 let index = &mut indexes.both[usize::from(row.summary.is_sealed)];
-                let is_replaced = row.created.0 <= indexes.key_max;
-                if is_replaced {
-                    index.remove(row.created.0)?;
+                let mut indexed_list = None;
+                if is_replaced && row.summary.contents.has_indicators {
+                    indexed_list = index.searcher().list_version(key)?;
                 }
 
-                let bytes_before = index.uncommitted_bytes();
-                indexes.key_max = indexes.key_max.max(row.created.0);
-                if row.summary.is_sealed && index.memory_bytes() > SEALED_BYTES_MAX {
+                let content = if row.summary.is_sealed && index.memory_bytes() > SEALED_BYTES_MAX {
                     indexes.is_full = true;
-                } else if let Some(View::Alert(alert)) = view {
-                    index.add(row.created.0, version_of(row), &alert)?;
+                    None
+                } else {
+                    match Content::read(&shared.views, &snapshot, row, *revision, indexed_list) {
+                        Err(error) if error.is_io() => {
+                            Err(error).context("failed to read the store")?
+                        }
+                        // A corrupt record gets a new stream row once it is repaired.
+                        content => content.ok().flatten(),
+                    }
+                };
+
+                let bytes_before = index.uncommitted_bytes();
+                if content
+                    .as_ref()
+                    .is_some_and(|it| it.list == List::Unchanged)
+                {
+                    index.remove_except_list(key)?;
+                } else if is_replaced {
+                    index.remove(key)?;
+                }
+                if let Some(content) = content {
+                    content.add_to(index, row)?;
                 }
 
                 if row.summary.is_sealed
