@@ -144,6 +144,7 @@ impl Node {
             clients,
         );
         tasks.spawn_on(handle.0.inbox.clone().follow_erasures(), clients);
+        tasks.spawn_on(handle.0.inbox.clone().follow_journal(), clients);
         tasks.spawn_on(handle.0.sources.clone().follow_handovers(), clients);
         tasks.spawn_on(arrivals.clone().follow(), clients);
         tasks.spawn_on(handle.0.records.clone().follow_false_positives(), clients);

@@ -1,4 +1,4 @@
-//! Notices from imports to the desk, about an alert that no longer matches its source.
+//! Notices from imports to the desk, about an alert that no longer matches its source, or drafts at another node.
 //!
 //! A notice is a [note](super::notes) with an attention item. It therefore reaches every node of the member, appears in
 //! the handover, and is erased with the alert that it concerns.
@@ -13,7 +13,7 @@ use super::notes::ClearedTopics;
 use crate::read::{RecordReader, VisibleRecords};
 use crate::records::Notice;
 
-/// Time for which a notice that is not urgent is listed: seven days.
+/// Time for which a notice that is neither urgent nor lasting is listed: seven days.
 const LISTED_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum number of notices that are listed. Others appear as these are closed.
 const NOTICES_MAX: usize = 10;
@@ -27,6 +27,7 @@ pub(super) struct StoredNotice {
     at: WallMs,
     alert: Option<RecordId>,
     is_urgent: bool,
+    is_lasting: bool,
 }
 
 impl StoredNotice {
@@ -38,6 +39,7 @@ impl StoredNotice {
             at: note.issued_at,
             alert: note.noted_alert(),
             is_urgent: has(Notice::URGENT),
+            is_lasting: has(Notice::URGENT) || has(Notice::LASTING),
         })
     }
 
@@ -56,7 +58,7 @@ impl Desk {
         now: WallMs,
     ) -> Vec<AttentionItem> {
         notices.retain(|notice| {
-            (notice.is_urgent || now < notice.at.plus(LISTED_MS))
+            (notice.is_lasting || now < notice.at.plus(LISTED_MS))
                 && !cleared.contains_key(&notice.topic())
                 && notice.alert.is_none_or(|id| records.row(id).is_some())
         });

@@ -1,25 +1,32 @@
 //! The submissions of a source when another node of the site takes over its polls (docs/design/imports.md).
 //!
 //! Only the polling node learns that an item has changed, was restricted or is gone. It therefore reads again what waits
-//! at its predecessor, which then discards its own submissions.
+//! at its predecessor, which then discards its own submissions. Those that it cannot read again stay where they are, and a
+//! notice on the attention list of every node says where.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use vatra_api_types::{SourceConfig, SourceKind};
+use vatra_api_types::{ServiceError, SourceConfig, SourceKind};
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::enums::Tlp;
 use vatra_site::Deliverer;
 use vatra_sources::Cursor;
 
 use super::Sources;
 use super::source_report::Report;
+use crate::records::Notice;
 use crate::sink_trust::source_key;
 
 /// Interval between checks for submissions that another node has taken over.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of former pollers whose waiting submissions are recorded, which keeps a report within its size.
+const HOLDERS_MAX: usize = 4;
 
 /// The node whose inbox has the submissions of a source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +45,23 @@ pub(super) struct Custody {
     #[serde(skip_serializing_if = "Option::is_none")]
     oldest_listed: Option<WallMs>,
     is_rolling: bool,
+    /// The time at which the node took over.
+    taken_at: WallMs,
+    /// For a rolling listing, the nodes that had waiting submissions after their last poll, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    holders: BTreeMap<String, Holding>,
+}
+
+/// What a node's siblings must know about its submissions if it is down when they take over.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Holding {
+    /// The date of the oldest version among them.
+    oldest: WallMs,
+    /// The time at which the node had taken over.
+    taken_at: WallMs,
+    /// Whether the desk has a notice about them.
+    is_reported: bool,
 }
 
 impl Custody {
@@ -54,7 +78,7 @@ impl Custody {
     }
 
     /// Records a successful poll.
-    pub(super) fn complete(&mut self, has_waiting: bool) {
+    fn complete(&mut self, has_waiting: bool) {
         self.is_complete = true;
         if !has_waiting {
             self.rewind = None;
@@ -65,8 +89,31 @@ impl Custody {
     ///
     /// The submission was made at `submitted`, and `date` is that of its version.
     pub(super) fn covers(&self, submitted: WallMs, date: Option<WallMs>) -> bool {
+        submitted >= self.since && self.has_read(date)
+    }
+
+    fn has_read(&self, date: Option<WallMs>) -> bool {
         let is_listed = self.oldest_listed.is_some() && date >= self.oldest_listed;
-        submitted >= self.since && (is_listed || !self.is_rolling)
+        is_listed || !self.is_rolling
+    }
+
+    /// Returns the notice that submissions of `source` wait only at the former poller `node`. Every node derives the same one.
+    fn notice(&self, source: &str, node: &str) -> Notice {
+        let taken_at = self
+            .holders
+            .get(node)
+            .map_or(self.taken_at, |it| it.taken_at);
+        Notice {
+            cause: format!("waiting {source} {node} {}", taken_at.0),
+            alert: None,
+            tlp: Tlp::Green,
+            is_urgent: false,
+            text: format!(
+                "Drafts of source {source} wait for review only in the inbox of node {node}, which polled it before. The \
+                 source no longer offers them to the other nodes. Open the inbox of {node}, or run `vatra inbox list` there."
+            ),
+            tags: vec![Notice::LASTING.to_owned()],
+        }
     }
 }
 
@@ -90,6 +137,10 @@ impl Sources {
             self.discard_submissions(name, custody.clone()).await;
         }
 
+        // What is left is in the inbox of the polling node again.
+        self.close_notice(name, custody).await;
+        custody.holders.remove(&self.context.name);
+
         if let Some(rewind) = &custody.rewind {
             cursor.clone_from(rewind);
         } else if custody.node.is_empty()
@@ -109,11 +160,62 @@ impl Sources {
             is_complete: false,
             oldest_listed: None,
             is_rolling,
+            taken_at: wall(),
             ..std::mem::take(custody)
         };
     }
 
-    /// Discards this node's submissions of the sources that a sibling has taken over. Runs until it is cancelled.
+    /// Updates the `custody` of the source `name` after a poll, and tells the desk of the submissions that wait elsewhere.
+    pub(super) async fn update_custody(&self, name: &str, custody: &mut Custody, is_success: bool) {
+        let own = &self.context.name;
+        if is_success {
+            custody.complete(self.inbox.has_waiting(name).await);
+        }
+        if custody.node != *own || !custody.is_rolling {
+            return;
+        }
+
+        // An unreadable inbox is reported to whoever lists it.
+        if let Ok(oldest) = self.inbox.oldest_waiting(name).await {
+            let holding = oldest.map(|oldest| Holding {
+                oldest,
+                taken_at: custody.taken_at,
+                is_reported: false,
+            });
+            custody.holders.remove(own);
+            custody.holders.extend(holding.map(|it| (own.clone(), it)));
+        }
+
+        if custody.is_complete {
+            self.report_former_holders(name, custody).await;
+        }
+
+        if custody.holders.len() > HOLDERS_MAX {
+            let earliest = custody.holders.iter().min_by_key(|(_, it)| it.taken_at);
+            let earliest = earliest.map(|(node, _)| node.clone());
+            custody.holders.remove(&earliest.unwrap_or_default());
+        }
+    }
+
+    /// Gives the desk a notice about each former poller whose submissions this node could not read again. That node may be down.
+    async fn report_former_holders(&self, name: &str, custody: &mut Custody) {
+        for (node, mut holding) in custody.holders.clone() {
+            if node == self.context.name || holding.is_reported {
+                continue;
+            }
+            if custody.has_read(Some(holding.oldest)) {
+                custody.holders.remove(&node);
+                continue;
+            }
+
+            // After a failure, the next poll tries again.
+            holding.is_reported = self.open_notice(name, custody, &node).await.is_ok();
+            custody.holders.insert(node, holding);
+        }
+    }
+
+    /// Discards this node's submissions of the sources that a sibling has taken over, and keeps a notice open while others
+    /// wait. Runs until it is cancelled.
     pub(crate) async fn follow_handovers(self: Arc<Self>) {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -123,10 +225,52 @@ impl Sources {
                 let is_taken_over = custody.is_complete
                     && custody.node != self.context.name
                     && matches!(poller, Deliverer::Sibling(_));
-                if is_taken_over {
-                    self.discard_submissions(&name, custody).await;
+                if !is_taken_over {
+                    continue;
+                }
+
+                self.discard_submissions(&name, custody.clone()).await;
+                if self.inbox.has_waiting(&name).await {
+                    // After a failure, the next check tries again.
+                    let _ = self.open_notice(&name, &custody, &self.context.name).await;
+                } else {
+                    self.close_notice(&name, &custody).await;
                 }
             }
+        }
+    }
+
+    async fn open_notice(
+        &self,
+        name: &str,
+        custody: &Custody,
+        node: &str,
+    ) -> Result<(), ServiceError> {
+        let caller = Caller::of_source(name, Tlp::Red);
+        let result = self
+            .records
+            .notify_desk(&caller, custody.notice(name, node))
+            .await;
+        if let Err(error) = &result {
+            tracing::warn!(%error, "failed to tell the desk of submissions at a former poller");
+        }
+        result
+    }
+
+    /// Erases the notice about this node's submissions of the source `name`, if there is one.
+    async fn close_notice(&self, name: &str, custody: &Custody) {
+        let note = custody
+            .notice(name, &self.context.name)
+            .id(self.context.member);
+        if self.catalog.unchecked_summary(note).is_none() {
+            return;
+        }
+
+        // At the limit of erased changes, the desk must clear the notice itself.
+        let caller = Caller::of_source(name, Tlp::Red);
+        let reason = "No drafts wait at the former poller".to_owned();
+        if let Err(error) = self.records.erase(&caller, note, reason).await {
+            tracing::debug!(%error, "failed to close the notice about waiting submissions");
         }
     }
 

@@ -3,22 +3,29 @@
 //! Each draft or withdrawal is a submission of its own. A submission is immutable: a newer version replaces it under
 //! another ID, so a reviewer never releases content that arrived after the review.
 
+mod assembly;
 mod collection;
+mod envelopes;
 mod erasure;
+mod journal;
 mod review;
+mod status;
 mod storage;
 mod submissions;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::sleep;
 use vatra_api_types::{Role, ServiceError, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::identity::stix_ids;
 use vatra_formats::origin::federation_id;
+use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
@@ -30,6 +37,9 @@ use super::plan::ABSENT;
 use crate::context::Context;
 use crate::read::Catalog;
 use crate::records::Records;
+
+/// Interval at which the drafts of the journal are stored if nobody reads the inbox.
+const JOURNAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The submissions that wait for review on this node.
 ///
@@ -73,17 +83,46 @@ impl Inbox {
         let caller = caller.clone();
         let turn = self.turn.clone().lock_owned().await;
 
-        self.write(turn, move |storage| {
-            submissions::submit(storage, &caller, &federation, &body)
+        self.run_blocking(move |storage| {
+            let _turn = turn;
+            storage
+                .assembler
+                .lock()
+                .submit(storage, &caller, &federation, &body)
         })
         .await
+    }
+
+    /// Stores the drafts of the journal regularly, so that a reader has few to wait for. Runs until it is cancelled.
+    pub(crate) async fn follow_journal(self: Arc<Self>) {
+        let mut is_failing = false;
+        loop {
+            sleep(JOURNAL_INTERVAL).await;
+
+            let is_empty = self
+                .storage
+                .assembler
+                .try_lock()
+                .is_some_and(|it| !it.has_journal());
+            if is_empty {
+                continue;
+            }
+
+            let result = self.with_storage(|_| Ok(())).await;
+            if let Err(error) = &result
+                && !is_failing
+            {
+                tracing::error!(%error, "failed to store the drafts of accepted TAXII requests");
+            }
+            is_failing = result.is_err();
+        }
     }
 
     /// Returns the status resource of one of the caller's TAXII requests.
     pub async fn request_status(&self, caller: &Caller, id: &str) -> Result<Value, ServiceError> {
         let by = caller.shared_name();
         let id = id.to_owned();
-        self.with_storage(move |storage| submissions::request_status(storage, &by, &id))
+        self.with_storage(move |storage| status::request_status(storage, &by, &id))
             .await
     }
 
@@ -204,6 +243,20 @@ impl Inbox {
         !waiting.is_ok_and(|entries| entries.is_empty())
     }
 
+    /// Returns the oldest date among the versions of the waiting submissions of `source`, or `None` if there are none. One
+    /// without a date is the oldest. The cancellations of absent items do not count, because any poller can make them again.
+    pub(super) async fn oldest_waiting(
+        &self,
+        source: &str,
+    ) -> Result<Option<WallMs>, ServiceError> {
+        let mut waiting = self.waiting_entries(source).await?;
+        waiting.retain(|entry| !entry.submission.title.ends_with(ABSENT));
+        Ok(waiting
+            .iter()
+            .map(|entry| entry.modified.unwrap_or_default())
+            .min())
+    }
+
     async fn waiting_entries(&self, source: &str) -> Result<Vec<Entry>, ServiceError> {
         let source = source.to_owned();
         let is_waiting = move |it: &Submission| {
@@ -224,14 +277,13 @@ impl Inbox {
             for entry in storage.entries(|it| {
                 it.from_source && it.by == source && it.state == SubmissionState::Pending
             })? {
-                for proposal in submissions::read_items(storage, &entry.submission, "", None)?.items
-                {
-                    let parts = proposal
-                        .draft()
-                        .into_iter()
-                        .flat_map(|draft| stix_ids(&draft.indicators));
-                    ids.extend(parts.filter(|id| *id != proposal.item.external_id));
-                }
+                let proposal =
+                    submissions::read_content(storage, &entry.submission, "", None)?.proposal;
+                let parts = proposal
+                    .draft()
+                    .into_iter()
+                    .flat_map(|draft| stix_ids(&draft.indicators));
+                ids.extend(parts.filter(|id| *id != proposal.item.external_id));
             }
 
             Ok(ids)
@@ -272,8 +324,23 @@ impl Inbox {
         .await
     }
 
-    /// Runs `work` on a blocking thread.
+    /// Stores the drafts of the journal, and then runs `work` on a blocking thread.
     async fn with_storage<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&InboxStorage) -> Result<T, ServiceError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let federation = self.federation();
+        self.run_blocking(move |storage| {
+            storage
+                .assembler
+                .lock()
+                .store_journal(storage, &federation)?;
+            work(storage)
+        })
+        .await
+    }
+
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&InboxStorage) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {

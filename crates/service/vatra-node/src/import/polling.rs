@@ -79,10 +79,8 @@ impl Sources {
                 .poll_once(&mut interrupted, &mut cursor, &mut intake)
                 .await;
             self.log_poll(&intake, result.is_ok());
-            if result.is_ok() {
-                let has_waiting = self.inbox.has_waiting(name).await;
-                intake.report.custody.complete(has_waiting);
-            }
+            self.update_custody(name, &mut intake.report.custody, result.is_ok())
+                .await;
 
             intake.report.generation = generation;
             intake

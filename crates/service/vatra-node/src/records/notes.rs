@@ -28,6 +28,13 @@ impl Notice {
     pub(crate) const LISTED: &str = "desk:notice";
     /// The classification of a notice that wakes the desk.
     pub(crate) const URGENT: &str = "desk:urgent-notice";
+    /// The further classification of a notice that is listed until it is closed, although it does not wake the desk.
+    pub(crate) const LASTING: &str = "desk:lasting-notice";
+
+    /// Returns the ID of the note in which `member` stores the notice.
+    pub(crate) fn id(&self, member: MemberCode) -> RecordId {
+        note_id(member, self.nonce())
+    }
 
     /// Returns the request that stores the notice for the desks of `member`.
     pub(super) fn into_note(self, member: MemberCode) -> NewAlert {
@@ -70,11 +77,7 @@ impl Records {
                 cause,
                 ..notice.clone()
             };
-            if self
-                .catalog
-                .unchecked_summary(note_id(member, notice.nonce()))
-                .is_some()
-            {
+            if self.catalog.unchecked_summary(notice.id(member)).is_some() {
                 return Ok(());
             }
 

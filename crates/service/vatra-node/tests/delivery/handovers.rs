@@ -2,13 +2,14 @@
 
 use serde_json::json;
 use tokio::sync::watch;
+use vatra_api_types::SubmissionId;
 use vatra_node::NodeHandle;
 use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
 
 use crate::advance;
 use crate::federation::admin;
-use crate::polled::{Site, document, event};
+use crate::polled::{Site, document, event, notices};
 use crate::restrictions::serve_collection;
 use crate::sources::alone_in_paused_time;
 use crate::versions::message;
@@ -44,6 +45,13 @@ async fn waiting(node: &NodeHandle) -> Vec<String> {
     titles
 }
 
+/// Returns the text of the only notice on the attention list of `node`.
+async fn notice_text(node: &NodeHandle) -> String {
+    let mut items = notices(node).await;
+    assert_eq!(items.len(), 1, "{items:?}");
+    items.remove(0).text.unwrap()
+}
+
 #[test]
 fn former_poller_discards_its_submissions_once_a_sibling_has_read_the_source() {
     let green = |number| event(number, 0, "tlp:green", &["a"]);
@@ -62,6 +70,7 @@ fn former_poller_discards_its_submissions_once_a_sibling_has_read_the_source() {
         site.poll(document([event(0, 1, "tlp:red", &["a"]), green(1)]))
             .await;
         assert_eq!(waiting(&poller).await, ["Event 1"]);
+        assert!(notices(&poller).await.is_empty());
         assert!(waiting(&sibling).await.is_empty());
     });
 }
@@ -93,7 +102,7 @@ fn sibling_reads_a_collection_again_from_its_oldest_waiting_submission() {
 }
 
 #[test]
-fn warning_that_has_left_its_feed_keeps_waiting_at_the_former_poller() {
+fn desk_is_told_where_warnings_wait_that_have_left_their_feed() {
     alone_in_paused_time(async {
         let start = WallMs(wall().0 - 600_000);
         let warning =
@@ -102,14 +111,29 @@ fn warning_that_has_left_its_feed_keeps_waiting_at_the_former_poller() {
         let settings = json!({"format": "cap", "review": true, "interval_seconds": 5});
         site.configure(None, settings).await;
 
+        site.poll(warning(1, "Fire")).await;
+
+        // The node that has the draft is down.
         let sibling = fail_over(&mut site).await;
-        for (number, event) in [(1, "Fire"), (2, "Storm")] {
-            site.body.send_replace(warning(number, event));
-            advance(10).await;
-        }
+        assert_eq!(waiting(&sibling).await, ["Fire"]);
+        let while_down = notice_text(&sibling).await;
+
+        site.body.send_replace(warning(2, "Storm"));
+        advance(10).await;
 
         let poller = fail_back(&mut site).await;
-        assert_eq!(waiting(&poller).await, ["Storm"]);
-        assert_eq!(waiting(&sibling).await, ["Fire", "Flood"]);
+        assert_eq!(waiting(&poller).await, ["Flood", "Storm"]);
+        assert_eq!(waiting(&sibling).await, ["Fire"]);
+
+        let names =
+            |text: &str, node: &NodeHandle| text.contains(&format!("node {},", node.config().name));
+        assert!(names(&while_down, &poller));
+        assert!(names(&notice_text(&poller).await, &sibling));
+
+        let (inbox, caller) = (sibling.inbox(), admin());
+        let id = SubmissionId(inbox.submissions(&caller).await.unwrap().remove(0).id);
+        inbox.reject(&caller, &id, "Over").await.unwrap();
+        advance(10).await;
+        assert!(notices(&poller).await.is_empty());
     });
 }

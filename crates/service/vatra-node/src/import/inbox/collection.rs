@@ -1,12 +1,12 @@
 //! Collection of related STIX objects that one token sends in separate requests.
 //!
-//! Objects that refer to each other form a group, which is imported again whenever it grows. Groups exist only in
-//! memory. Their drafts are on disk, so forgetting a group means only that later objects start a new one.
+//! Objects that refer to each other form a group. Groups exist only in memory. Their drafts are on disk, so forgetting a
+//! group means only that later objects start a new one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
@@ -30,25 +30,43 @@ const SHARED_TYPES: [&str; 4] = [
     "marking-definition",
 ];
 
-/// The groups of one token, least recently changed first.
-#[derive(Default)]
-pub(super) struct Collection(VecDeque<Group>);
+/// The groups of one token, least recently changed first. A clone shares them.
+#[derive(Clone, Default)]
+pub(super) struct Collection(Vec<Arc<Group>>);
 
 /// Objects that belong together, and the submissions that were made from them.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "SavedGroup", into = "SavedGroup")]
 pub(super) struct Group {
-    /// Every distinct version, latest arrival first. The importer selects the newest.
+    /// Every version, latest arrival first. The importer selects the newest.
     objects: Vec<Arc<Object>>,
+    /// The latest arrival of each object.
+    by_id: BTreeMap<String, Arc<Object>>,
     /// Ids of the objects that are not of a shared type. No two groups of a collection have one in common.
     own: BTreeSet<String>,
     /// Ids that the objects refer to, but that are not in the group.
     missing: BTreeSet<String>,
+    /// The size of the objects and the requests.
+    bytes: usize,
     /// Id of the bundle, from which the importer derives the external id of loose indicators.
     bundle: Option<String>,
-    requests: Vec<Arc<Request>>,
-    drafts: Vec<Arc<CollectedDraft>>,
+    /// Oldest first.
+    requests: Vec<Request>,
+    pub(super) drafts: Vec<CollectedDraft>,
+    /// Whether some of its requests are only in the journal.
+    pub(super) is_journalled: bool,
 }
 
+/// A group without what can be derived.
+#[derive(Serialize, Deserialize)]
+struct SavedGroup {
+    objects: Vec<Object>,
+    bundle: Option<String>,
+    requests: Vec<Request>,
+    drafts: Vec<CollectedDraft>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
 struct Object {
     id: String,
     refs: Vec<String>,
@@ -56,6 +74,7 @@ struct Object {
 }
 
 /// What the status resource of a request needs.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) id: String,
     pub(super) body_hash: String,
@@ -65,12 +84,20 @@ pub(super) struct Request {
 }
 
 /// A submission that was made from a group.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct CollectedDraft {
-    id: String,
+    pub(super) id: String,
     external_id: Option<String>,
     tlp: Tlp,
     /// The values of its indicators, or `None` for a withdrawal.
     values: Option<BTreeSet<String>>,
+}
+
+/// What the drafts of one import hold.
+pub(super) struct Coverage<'a> {
+    external_ids: BTreeSet<&'a Option<String>>,
+    values: BTreeSet<&'a String>,
+    label: Option<Tlp>,
 }
 
 impl CollectedDraft {
@@ -91,6 +118,59 @@ impl CollectedDraft {
             tlp: submission.tlp,
             values,
         }
+    }
+}
+
+impl<'a> Coverage<'a> {
+    pub(super) fn of(drafts: &'a [CollectedDraft]) -> Coverage<'a> {
+        Coverage {
+            external_ids: drafts.iter().map(|draft| &draft.external_id).collect(),
+            values: drafts
+                .iter()
+                .flat_map(|draft| draft.values.iter().flatten())
+                .collect(),
+            label: drafts.iter().map(|draft| draft.tlp.max(Tlp::Green)).max(),
+        }
+    }
+
+    /// Returns whether the drafts make an `earlier` one needless. They do not if the importer has left it out, for example
+    /// because of its stricter label.
+    pub(super) fn contains(&self, earlier: &CollectedDraft) -> bool {
+        let has_values = earlier
+            .values
+            .as_ref()
+            .is_some_and(|values| values.iter().all(|value| self.values.contains(value)));
+        self.external_ids.contains(&earlier.external_id)
+            || (has_values && Some(earlier.tlp) <= self.label)
+    }
+}
+
+impl From<Group> for SavedGroup {
+    fn from(group: Group) -> SavedGroup {
+        SavedGroup {
+            objects: group
+                .objects
+                .into_iter()
+                .map(Arc::unwrap_or_clone)
+                .collect(),
+            bundle: group.bundle,
+            requests: group.requests,
+            drafts: group.drafts,
+        }
+    }
+}
+
+impl From<SavedGroup> for Group {
+    fn from(saved: SavedGroup) -> Group {
+        let mut group = Group {
+            objects: saved.objects.into_iter().map(Arc::new).collect(),
+            bundle: saved.bundle,
+            requests: saved.requests,
+            drafts: saved.drafts,
+            ..Group::default()
+        };
+        group.index();
+        group
     }
 }
 
@@ -169,8 +249,8 @@ impl Group {
         Ok((group, format!("[{}]", versions.join(","))))
     }
 
-    /// Removes repeated objects, and derives `own` and `missing`.
-    fn index(&mut self) {
+    /// Removes repeated objects, and derives the other fields from the rest.
+    pub(super) fn index(&mut self) {
         let all = std::mem::take(&mut self.objects);
         let mut seen = BTreeSet::new();
         self.objects = all
@@ -179,18 +259,79 @@ impl Group {
             .cloned()
             .collect();
 
-        let ids = BTreeSet::from_iter(all.iter().map(|object| &object.id));
-        self.own = ids
-            .iter()
+        self.by_id.clear();
+        for object in self.objects.iter().rev() {
+            self.by_id.insert(object.id.clone(), object.clone());
+        }
+        self.own = self
+            .by_id
+            .keys()
             .filter(|id| !is_shared(id))
-            .map(|id| (*id).clone())
+            .cloned()
             .collect();
         self.missing = all
             .iter()
             .flat_map(|object| &object.refs)
-            .filter(|id| !ids.contains(id))
+            .filter(|id| !self.by_id.contains_key(*id))
             .cloned()
             .collect();
+
+        let objects = self.objects.iter().map(|object| object.json.len());
+        let requests = self.requests.iter().map(|request| request.versions.len());
+        self.bytes = objects.chain(requests).sum();
+    }
+
+    /// Adds an `earlier` group. Visits only the ids of the smaller one, so repeated objects stay until [`Group::index`].
+    fn absorb(&mut self, mut earlier: Group) {
+        self.objects.append(&mut earlier.objects);
+        earlier.requests.append(&mut self.requests);
+        self.requests = std::mem::take(&mut earlier.requests);
+        self.drafts.append(&mut earlier.drafts);
+        self.bundle = self.bundle.take().or(earlier.bundle.take());
+        self.bytes += earlier.bytes;
+
+        let is_smaller =
+            self.by_id.len() + self.missing.len() < earlier.by_id.len() + earlier.missing.len();
+        let mut other = earlier;
+        if is_smaller {
+            std::mem::swap(&mut self.by_id, &mut other.by_id);
+            std::mem::swap(&mut self.own, &mut other.own);
+            std::mem::swap(&mut self.missing, &mut other.missing);
+        }
+
+        for (id, object) in other.by_id {
+            self.missing.remove(&id);
+            if is_smaller || !self.by_id.contains_key(&id) {
+                self.by_id.insert(id, object);
+            }
+        }
+        self.own.extend(other.own);
+        let still_missing = other
+            .missing
+            .into_iter()
+            .filter(|id| !self.by_id.contains_key(id));
+        self.missing.extend(still_missing);
+    }
+
+    pub(super) fn object_count(&self) -> usize {
+        self.objects.len()
+    }
+
+    pub(super) fn requests(&self) -> &[Request] {
+        &self.requests
+    }
+
+    pub(super) fn add_request(&mut self, request: Request) {
+        self.bytes += request.versions.len();
+        self.requests.push(request);
+    }
+
+    /// Returns the ids of the shared types among those that are missing.
+    fn missing_shared(&self) -> impl Iterator<Item = &String> {
+        SHARED_TYPES.into_iter().flat_map(|kind| {
+            // A full stop follows the hyphen in ASCII.
+            self.missing.range(format!("{kind}--")..format!("{kind}-."))
+        })
     }
 
     /// Returns the objects as an envelope.
@@ -233,17 +374,8 @@ impl Group {
         found
     }
 
-    fn bytes(&self) -> usize {
-        let requests = self.requests.iter().map(|request| request.versions.len());
-        self.objects
-            .iter()
-            .map(|object| object.json.len())
-            .chain(requests)
-            .sum()
-    }
-
     fn is_within_limits(&self) -> bool {
-        self.objects.len() <= OBJECTS_MAX && self.bytes() <= BYTES_MAX
+        self.objects.len() <= OBJECTS_MAX && self.bytes <= BYTES_MAX
     }
 
     /// Returns whether `new` completes or updates this group. Two complete events that only share an object do not.
@@ -253,30 +385,15 @@ impl Group {
         is_update || !self.missing.is_disjoint(&new.own) || !new.missing.is_disjoint(&self.own)
     }
 
-    /// Records the drafts of the latest import, and returns the ids of the earlier submissions that they contain.
-    ///
-    /// An earlier draft that the importer left out, for example because of its stricter label, keeps waiting.
+    /// Records the drafts of the latest import, and returns the ids of the earlier submissions that they contain. The
+    /// others keep waiting.
     pub(super) fn replace_drafts(&mut self, new: Vec<CollectedDraft>) -> BTreeSet<String> {
-        let external_ids = BTreeSet::from_iter(new.iter().map(|draft| &draft.external_id));
-        let values =
-            BTreeSet::from_iter(new.iter().flat_map(|draft| draft.values.iter().flatten()));
-        let label = new.iter().map(|draft| draft.tlp.max(Tlp::Green)).max();
-        let is_contained = |old: &Arc<CollectedDraft>| {
-            let has_values = old
-                .values
-                .as_ref()
-                .is_some_and(|old| old.iter().all(|value| values.contains(value)));
-            external_ids.contains(&old.external_id) || (has_values && Some(old.tlp) <= label)
-        };
+        let coverage = Coverage::of(&new);
+        let contained = self.drafts.extract_if(.., |old| coverage.contains(old));
+        let ids = contained.map(|draft| draft.id).collect();
 
-        let (contained, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.drafts)
-            .into_iter()
-            .partition(is_contained);
-        self.drafts = kept
-            .into_iter()
-            .chain(new.into_iter().map(Arc::new))
-            .collect();
-        contained.iter().map(|draft| draft.id.clone()).collect()
+        self.drafts.extend(new);
+        ids
     }
 }
 
@@ -299,75 +416,152 @@ impl Collection {
     }
 
     pub(super) fn requests(&self) -> impl Iterator<Item = &Request> {
-        self.0
-            .iter()
-            .flat_map(|group| &group.requests)
-            .map(|request| &**request)
+        self.0.iter().flat_map(|group| &group.requests)
     }
 
-    /// Returns `new` together with the objects that are related to it, and their envelope unless it has no others.
-    /// Does not change the collection. If the result would exceed the limits, `new` stays alone.
-    pub(super) fn combine(&self, new: Group) -> (Group, Option<String>) {
-        let mut all = Group {
+    /// Returns the number of groups that have requests in the journal.
+    pub(super) fn journalled_groups(&self) -> usize {
+        self.0.iter().filter(|group| group.is_journalled).count()
+    }
+
+    /// Returns the groups whose last request `is_wanted`.
+    pub(super) fn groups_mut(
+        &mut self,
+        is_wanted: impl Fn(&Request) -> bool,
+    ) -> impl Iterator<Item = &mut Group> {
+        let groups = self.0.iter_mut();
+        groups
+            .filter(move |group| group.requests.last().is_some_and(&is_wanted))
+            .map(Arc::make_mut)
+    }
+
+    /// Returns the groups that `new` continues, most recently changed first.
+    pub(super) fn continued_by(&self, new: &Group) -> Vec<&Group> {
+        let groups = self.0.iter().rev().map(Arc::as_ref);
+        groups.filter(|group| group.is_continued_by(new)).collect()
+    }
+
+    /// Returns whether [adding](Collection::add) `new`, which continues the groups `related`, would join them all and
+    /// displace no other.
+    pub(super) fn has_room_for(&self, new: &Group, related: &[&Group]) -> bool {
+        let displaces =
+            |group: &Arc<Group>| !group.own.is_disjoint(&new.own) && !group.is_continued_by(new);
+        fit_together(new, related) && !self.0.iter().any(displaces)
+    }
+
+    /// Copies into `new` the shared objects that it or the groups `related` refer to, and that none of them has.
+    pub(super) fn add_shared_objects(&self, new: &mut Group, related: &[&Group]) {
+        // The second round finds the markings of the identities that the first one adds.
+        for _ in 0..2 {
+            let groups = || related.iter().copied().chain([&*new]);
+            let mut wanted = BTreeSet::from_iter(groups().flat_map(Group::missing_shared));
+            for group in groups() {
+                wanted.retain(|id| !group.by_id.contains_key(*id));
+            }
+            if wanted.is_empty() {
+                return;
+            }
+
+            let known = self.0.iter().rev().flat_map(|group| &group.objects);
+            let found = Vec::from_iter(known.filter(|object| wanted.remove(&object.id)).cloned());
+            if found.is_empty() {
+                return;
+            }
+            new.objects.extend(found);
+            new.index();
+        }
+    }
+
+    /// Returns the objects of `new` with those of the groups `related` that can make a draft with them: the relationships
+    /// that have waited for them, and what any of these refer to.
+    pub(super) fn neighbourhood(&self, new: &Group, related: &[&Group]) -> Group {
+        let mut near = Group {
             objects: new.objects.clone(),
             bundle: new.bundle.clone(),
             ..Group::default()
         };
-        for group in self
-            .0
+
+        let is_link = |object: &&Arc<Object>| {
+            object.id.starts_with("relationship--")
+                && object.refs.iter().any(|id| new.own.contains(id))
+        };
+        for group in related
             .iter()
-            .rev()
-            .filter(|group| group.is_continued_by(&new))
+            .filter(|group| !group.missing.is_disjoint(&new.own))
         {
-            all.objects.extend(group.objects.iter().cloned());
-            all.requests.extend(group.requests.iter().cloned());
-            all.drafts.extend(group.drafts.iter().cloned());
-            if all.bundle.is_none() {
-                all.bundle = group.bundle.clone();
+            near.objects
+                .extend(group.objects.iter().filter(is_link).cloned());
+        }
+        near.index();
+
+        for group in related {
+            let referred = near.missing.iter().filter_map(|id| group.by_id.get(id));
+            near.objects.extend(referred.cloned());
+            near.bundle = near.bundle.take().or_else(|| group.bundle.clone());
+        }
+        near.index();
+
+        self.add_shared_objects(&mut near, &[]);
+        near
+    }
+
+    /// Joins `new` with the groups that it continues. If the result would exceed the limits, `new` stays alone.
+    pub(super) fn add(&mut self, mut new: Group) {
+        let related = self.continued_by(&new);
+        if fit_together(&new, &related) {
+            let related =
+                Vec::from_iter(self.0.extract_if(.., |group| group.is_continued_by(&new)));
+            for group in related.into_iter().rev() {
+                new.absorb(Arc::unwrap_or_clone(group));
+            }
+        } else {
+            // They may still fit without the objects that `new` repeats.
+            let mut all = new.clone();
+            for group in related {
+                all.absorb(group.clone());
+            }
+            all.index();
+            if all.is_within_limits() {
+                new = all;
             }
         }
 
-        all.index();
-
-        // The second round finds the markings of the identities that the first one adds.
-        for _ in 0..2 {
-            let mut wanted =
-                BTreeSet::from_iter(all.missing.iter().filter(|id| is_shared(id)).cloned());
-            let known = self.0.iter().rev().flat_map(|group| &group.objects);
-            all.objects
-                .extend(known.filter(|object| wanted.remove(&object.id)).cloned());
-            all.index();
-        }
-
-        if !all.is_within_limits() {
-            return (new, None);
-        }
-
-        if all.objects.len() <= new.objects.len() {
-            return (all, None);
-        }
-
-        let envelope = all.envelope();
-        (all, Some(envelope))
+        self.insert(new);
     }
 
-    /// Adds the result of [`Collection::combine`] in place of the groups with which it shares objects, and forgets the
-    /// oldest groups beyond the limits.
-    pub(super) fn insert(&mut self, mut group: Group, request: Request) {
-        group.requests.push(Arc::new(request));
+    /// Adds `group` in place of those with which it shares objects.
+    pub(super) fn insert(&mut self, group: Group) {
         self.0.retain(|other| other.own.is_disjoint(&group.own));
-        if group.is_within_limits() {
-            self.0.push_back(group);
+        self.0.push(Arc::new(group));
+    }
+
+    /// Replaces the groups that have requests in the journal by those that were `stored` from it.
+    pub(super) fn replace_journalled(&mut self, stored: Collection) {
+        self.0.retain(|group| !group.is_journalled);
+        for group in stored.0 {
+            self.insert(Arc::unwrap_or_clone(group));
         }
+    }
+
+    /// Forgets the oldest groups beyond the limits.
+    pub(super) fn trim(&mut self) {
+        self.0.retain(|group| group.is_within_limits());
 
         let mut objects = 0;
         let mut bytes = 0;
         let fitting = self.0.iter().rev().take_while(|group| {
             objects += group.objects.len();
-            bytes += group.bytes();
+            bytes += group.bytes;
             objects <= OBJECTS_MAX && bytes <= BYTES_MAX
         });
         let excess = self.0.len() - fitting.count();
         self.0.drain(..excess);
     }
+}
+
+/// Returns whether one group can hold `new` and `related`, even if no object is repeated among them.
+fn fit_together(new: &Group, related: &[&Group]) -> bool {
+    let objects: usize = related.iter().map(|group| group.objects.len()).sum();
+    let bytes: usize = related.iter().map(|group| group.bytes).sum();
+    objects + new.objects.len() <= OBJECTS_MAX && bytes + new.bytes <= BYTES_MAX
 }

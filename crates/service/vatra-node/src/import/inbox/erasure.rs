@@ -13,12 +13,11 @@ use vatra_api_types::{ServiceError, SubmissionState};
 use vatra_protocol::erasure::ErasureLedger;
 use vatra_protocol::pacing::Backoff;
 use vatra_runtime::clock::wall;
-use vatra_schema::enums::Tlp;
 
 use super::Inbox;
 use super::collection::Group;
+use super::envelopes::parse_envelope;
 use super::storage::{Entry, InboxStorage};
-use super::submissions::parse_envelope;
 use crate::import::plan::related_items;
 
 /// The decision on a submission whose alert is erased. It replaces an earlier one, whose reason may quote the draft.
@@ -91,10 +90,11 @@ pub(super) fn erase(
     let requests = storage.requests()?;
     let affected = Vec::from_iter(requests.values().flatten().filter(|entry| is_erased(entry)));
 
-    for entry in &affected {
-        if let Some(collection) = storage.collections.lock().get_mut(&entry.submission.by) {
-            collection.close(&entry.submission.id);
-        }
+    for Entry { submission, .. } in &affected {
+        storage
+            .assembler
+            .lock()
+            .close(&submission.by, &submission.id);
     }
 
     for (request, entries) in &requests {
@@ -159,7 +159,7 @@ fn trimmed_envelope(
 
     let mut wanted = BTreeSet::new();
     let mut unwanted = BTreeSet::new();
-    for proposal in parse_envelope(&envelope, federation, Some(Tlp::Green), None)?.items {
+    for proposal in parse_envelope(&envelope, federation)? {
         if is_pending(&proposal.item.external_id) {
             wanted.extend(related_items(&proposal.item));
         } else {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, ImportReport, ItemContent, ItemWithdrawal, ReleaseBody, ReleasePreview, ReleasedAlert,
-    ServiceError, ServiceErrorKind, Submission, SubmissionId, SubmissionState,
+    Drafts, ItemContent, ItemWithdrawal, ReleaseBody, ReleasePreview, ReleasedAlert, ServiceError,
+    ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
 use vatra_runtime::audit::{AuditEvent, is_restricted};
@@ -16,8 +16,9 @@ use vatra_schema::foreign::Uuid;
 use vatra_site::Deliverer;
 
 use super::Inbox;
+use super::envelopes::Content;
 use super::storage::InboxStorage;
-use super::submissions::{Parsed, Proposal, read_items};
+use super::submissions::{Proposal, read_content};
 use super::targets::Targets;
 use crate::import::pipeline::{Import, Mode};
 use crate::import::plan::{ABSENT, Plan, Step};
@@ -48,7 +49,10 @@ impl Inbox {
         let submission = self.pending(caller, id).await?;
         self.audit_reads(caller, "readSubmission", std::slice::from_ref(&submission));
 
-        let (mut proposal, report) = self.content(&submission, Some(Tlp::Green)).await?;
+        let Content {
+            mut proposal,
+            report,
+        } = self.content(&submission, Some(Tlp::Green)).await?;
         let targets = Targets::find(self, caller, &submission, &proposal.item).await?;
 
         let mut drafts = Drafts {
@@ -148,14 +152,12 @@ impl Inbox {
         request: ReleaseBody,
     ) -> Result<Release<'a>, ServiceError> {
         let mut submission = self.pending(caller, id).await?;
-        let (
-            Proposal {
-                mut item,
-                provenance,
-                ..
-            },
-            _,
-        ) = self.content(&submission, request.unlabelled_tlp).await?;
+        let content = self.content(&submission, request.unlabelled_tlp).await?;
+        let Proposal {
+            mut item,
+            provenance,
+            ..
+        } = content.proposal;
         let has_audience_of_source = provenance.source.is_some() && request.audience.is_none();
         if let ItemContent::Alert(draft) = &mut item.content {
             draft.audience = request.audience.or(draft.audience.take());
@@ -285,16 +287,11 @@ impl Inbox {
         &self,
         submission: &Submission,
         unlabelled_tlp: Option<Tlp>,
-    ) -> Result<(Proposal, ImportReport), ServiceError> {
+    ) -> Result<Content, ServiceError> {
         let federation = self.federation();
         let submission = submission.clone();
         self.with_storage(move |storage| {
-            let Parsed { mut items, report } =
-                read_items(storage, &submission, &federation, unlabelled_tlp)?;
-            let proposal = items.pop().ok_or_else(|| {
-                ServiceError::fault("the stored draft is missing").with_remedy("reject it")
-            })?;
-            Ok((proposal, report))
+            read_content(storage, &submission, &federation, unlabelled_tlp)
         })
         .await
     }
@@ -337,8 +334,10 @@ impl Inbox {
         };
 
         let id = id.to_string();
-        let mut found = self.with_storage(InboxStorage::list).await?;
-        found.retain(|submission| submission.id == id);
+        let found = self
+            .with_storage(move |storage| storage.entries(|it| it.id == id))
+            .await?;
+        let found = found.into_iter().map(|entry| entry.submission).collect();
         let Some(submission) = self.readable(caller, found).await?.pop() else {
             return Err(
                 ServiceError::not_found("submission not found in this node's inbox")

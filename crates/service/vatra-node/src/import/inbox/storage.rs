@@ -1,11 +1,11 @@
 //! On-disk storage of inbox submissions, with an index in memory.
 //!
 //! Each request has a `state` file with one line per submission, a `versions` file and, while any of its submissions is
-//! pending, an `envelope` file.
+//! pending, an `envelope` file. A request in the [journal](super::journal) has none yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -15,7 +15,9 @@ use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
 use vatra_store::{create_private_dir, replace_file};
 
-use super::collection::Collection;
+use super::assembly::Assembler;
+use super::envelopes::EnvelopeCache;
+use super::submissions::Submitter;
 
 /// Maximum number of pending submissions per submitter.
 pub(super) const PENDING_MAX: usize = 5_000;
@@ -61,11 +63,31 @@ pub(super) struct InboxStorage {
     path: PathBuf,
     /// `None` until the directory has been read.
     index: Mutex<Option<Index>>,
-    /// The recent objects of each token. Lock this before `index`.
-    pub(super) collections: Mutex<BTreeMap<String, Collection>>,
+    /// Lock this before `index`.
+    pub(super) assembler: Mutex<Assembler>,
+    /// This is locked after `index`.
+    pub(super) envelopes: EnvelopeCache,
 }
 
-fn unavailable(error: io::Error) -> ServiceError {
+/// An amount of a submitter's quota.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) drafts: usize,
+    /// The size of their envelopes.
+    pub(super) bytes: usize,
+}
+
+/// Creates the inbox directory durably, unless it exists.
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+
+    create_private_dir(path)?;
+    File::open(path.join(".."))?.sync_all()
+}
+
+pub(super) fn unavailable(error: io::Error) -> ServiceError {
     ServiceError::new(
         ServiceErrorKind::Unavailable,
         format!("failed to access the inbox directory: {error}"),
@@ -88,9 +110,10 @@ fn request_of<'a>(
 impl InboxStorage {
     pub(super) fn new(path: PathBuf) -> InboxStorage {
         InboxStorage {
-            path,
             index: Mutex::default(),
-            collections: Mutex::default(),
+            assembler: Mutex::new(Assembler::new(path.clone())),
+            envelopes: EnvelopeCache::default(),
+            path,
         }
     }
 
@@ -176,12 +199,12 @@ impl InboxStorage {
         fs::read(self.file(request, extension)).map_err(unavailable)
     }
 
-    /// Reads the envelope that contains a pending submission.
-    pub(super) fn envelope_of(&self, submission: &str) -> Result<Vec<u8>, ServiceError> {
-        self.read(request_of(&*self.index()?, submission)?.0, "envelope")
+    /// Returns the id of the request that has a submission.
+    pub(super) fn request_of(&self, submission: &str) -> Result<String, ServiceError> {
+        Ok(request_of(&*self.index()?, submission)?.0.clone())
     }
 
-    /// Returns the ids of the submissions of which `new` has a later version by the same submitter.
+    /// Returns the ids of the pending submissions of which `new` has a later version by the same submitter.
     pub(super) fn superseded_by(&self, new: &[Entry]) -> Result<BTreeSet<String>, ServiceError> {
         let new = BTreeMap::from_iter(
             new.iter()
@@ -191,7 +214,7 @@ impl InboxStorage {
             new.get(&old.submission.external_id).is_some_and(|new| {
                 let is_older = new.modified.is_some() && new.modified < old.modified;
                 let needs_old = new.is_partial && old.has_indicators;
-                new.has_submitter_of(old) && !is_older && !needs_old
+                old.is_pending() && new.has_submitter_of(old) && !is_older && !needs_old
             })
         };
 
@@ -204,8 +227,47 @@ impl InboxStorage {
             .collect())
     }
 
+    /// Fails with 503 if the quota of `submitter` has no room for `added` once the submissions `replaced` are gone.
+    pub(super) fn check_quota(
+        &self,
+        submitter: &Submitter,
+        added: Usage,
+        replaced: &BTreeSet<String>,
+    ) -> Result<(), ServiceError> {
+        let stays = |entry: &&Entry| {
+            let Submission {
+                id,
+                by,
+                from_source,
+                ..
+            } = &entry.submission;
+            entry.is_pending()
+                && *by == submitter.name
+                && *from_source == submitter.is_source
+                && !replaced.contains(id)
+        };
+
+        let mut usage = added;
+        for entries in self.index()?.values() {
+            let mut waiting = entries.iter().filter(stays);
+            if let Some(entry) = waiting.next() {
+                usage.drafts += 1 + waiting.count();
+                usage.bytes += entry.submission.bytes;
+            }
+        }
+
+        if usage.drafts > PENDING_MAX || usage.bytes > PENDING_BYTES_MAX {
+            let detail = format!(
+                "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
+            );
+            return Err(ServiceError::new(ServiceErrorKind::Busy, detail)
+                .with_remedy("release or reject the pending submissions"));
+        }
+        Ok(())
+    }
+
     /// Stores the submissions of one request, if it has any. Then removes those of `replaced` that are pending, and
-    /// the decided ones that have expired. Fails with 503, and changes nothing, if the submitter's quota is exhausted.
+    /// the decided ones that have expired. The caller must have [checked the quota](InboxStorage::check_quota).
     pub(super) fn add(
         &self,
         request: &str,
@@ -230,27 +292,7 @@ impl InboxStorage {
             )
         }));
 
-        if let Some(first) = new.first() {
-            let mut count = new.len();
-            let mut bytes = envelope.len();
-            for entries in index.values() {
-                let mut waiting = entries
-                    .iter()
-                    .filter(|it| it.is_pending() && it.has_submitter_of(first) && stays(it));
-                if let Some(entry) = waiting.next() {
-                    count = count + 1 + waiting.count();
-                    bytes += entry.submission.bytes;
-                }
-            }
-
-            if count > PENDING_MAX || bytes > PENDING_BYTES_MAX {
-                let detail = format!(
-                    "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
-                );
-                return Err(ServiceError::new(ServiceErrorKind::Busy, detail)
-                    .with_remedy("release or reject the pending submissions"));
-            }
-
+        if !new.is_empty() {
             // Write the state file last, because it makes the submissions visible.
             self.write(request, "envelope", envelope)?;
             self.write(request, "versions", versions)?;
@@ -269,9 +311,7 @@ impl InboxStorage {
     }
 
     pub(super) fn decide(&self, decided: &Submission) -> Result<(), ServiceError> {
-        if let Some(collection) = self.collections.lock().get_mut(&decided.by) {
-            collection.close(&decided.id);
-        }
+        self.assembler.lock().close(&decided.by, &decided.id);
 
         let mut index = self.index()?;
         let (request, entries) = request_of(&index, &decided.id)?;
@@ -303,7 +343,9 @@ impl InboxStorage {
 
         // Write the state file last, so that the work is repeated after a crash.
         if let Some(envelope) = envelope {
-            self.write(request, "envelope", envelope)?;
+            let written = self.write(request, "envelope", envelope);
+            self.envelopes.forget(request);
+            written?;
         }
         self.save(&mut index, request, entries)
     }
@@ -319,12 +361,14 @@ impl InboxStorage {
             index.remove(request);
             &["state", "envelope", "versions"]
         } else {
-            let lines = String::from_iter(
-                entries
-                    .iter()
-                    .map(|entry| format!("{}\n", serde_json::json!(entry))),
-            );
-            self.write(request, "state", lines.as_bytes())?;
+            let mut lines = Vec::new();
+            for entry in &entries {
+                serde_json::to_writer(&mut lines, entry)
+                    .map_err(|error| unavailable(error.into()))?;
+                lines.push(b'\n');
+            }
+            self.write(request, "state", &lines)?;
+
             let is_pending = entries.iter().any(Entry::is_pending);
             index.insert(request.to_owned(), entries);
             if is_pending { &[] } else { &["envelope"] }
@@ -337,18 +381,16 @@ impl InboxStorage {
                 return Err(unavailable(error));
             }
         }
+        if !unused.is_empty() {
+            self.envelopes.forget(request);
+        }
 
         Ok(())
     }
 
     /// Writes a file atomically and durably. The caller must hold the index.
     fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), ServiceError> {
-        let write = || {
-            create_private_dir(&self.path)?;
-            replace_file(&self.file(request, extension), bytes)?;
-            // The inbox directory itself may be new.
-            File::open(self.path.join(".."))?.sync_all()
-        };
-        write().map_err(unavailable)
+        create_directory(&self.path).map_err(unavailable)?;
+        replace_file(&self.file(request, extension), bytes).map_err(unavailable)
     }
 }

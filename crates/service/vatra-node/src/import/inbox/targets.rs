@@ -14,7 +14,6 @@ use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 
 use super::Inbox;
-use super::storage::InboxStorage;
 use crate::import::plan::{Plan, Step, related_items};
 use crate::read::ImportScope;
 
@@ -24,7 +23,7 @@ pub(super) struct Targets {
     member: MemberCode,
     reviewer: Caller,
     submission: Submission,
-    /// The other submissions of the same token that are still retained.
+    /// The released submissions of the same token that are still retained.
     earlier: Vec<Submission>,
 }
 
@@ -35,10 +34,14 @@ impl Targets {
         submission: &Submission,
         item: &ImportItem,
     ) -> Result<Targets, ServiceError> {
-        let mut earlier = inbox.with_storage(InboxStorage::list).await?;
-        earlier.retain(|other| {
-            other.by == submission.by && other.from_source == submission.from_source
-        });
+        let (by, from_source) = (submission.by.clone(), submission.from_source);
+        let is_earlier = move |it: &Submission| {
+            !it.alerts.is_empty() && it.by == by && it.from_source == from_source
+        };
+        let earlier = inbox
+            .with_storage(move |storage| storage.entries(is_earlier))
+            .await?;
+        let earlier = earlier.into_iter().map(|entry| entry.submission).collect();
 
         let related = BTreeSet::from_iter(related_items(item).iter().map(|id| fingerprint(id)));
         let reader = inbox.catalog.fully_cleared_reader();
