@@ -38,6 +38,7 @@ mod stored_logs;
 mod urgent_alerts;
 mod visibility;
 mod visible_records;
+mod warning_traits;
 mod write_times;
 
 pub(crate) use self::alarms::{Alarm, AlarmOccurrence};
@@ -66,3 +67,4 @@ pub(crate) use self::stored_logs::StoredLogs;
 pub(crate) use self::urgent_alerts::Publication;
 pub use self::visibility::Realm;
 pub(crate) use self::visible_records::VisibleRecords;
+pub(crate) use self::warning_traits::{Resemblance, WarningTraits};

@@ -24,7 +24,7 @@ use super::Sources;
 use super::copies::Chain;
 use super::plan::{was_absent, was_moved};
 use super::source_report::Report;
-use crate::read::{KeptEdits, RecordReader};
+use crate::read::{KeptEdits, RecordReader, WarningTraits};
 use crate::records::Notice;
 use crate::sink_trust::source_key;
 
@@ -208,6 +208,8 @@ impl Sources {
             Some(sent) if has_lineage => date.min(wall().max(sent)),
             _ => date.min(wall()),
         });
+
+        edits.warning = has_lineage.then(|| WarningTraits::of_alert(current));
 
         self.records.keep_edits(caller, chain.root, edits).await?;
         Ok(true)

@@ -305,17 +305,18 @@ impl Import<'_> {
                     ErasedWarnings::find(&self.reader, member, &item, known, &mut holders).await?;
             }
 
-            let mut notes = Vec::new();
+            let mut own_holders = None;
             if let ItemContent::Alert(draft) = &mut item.content {
                 if erased_warnings.is_outdated(draft.source_modified, &holders) {
                     plans.push(Ok(Plan::default()));
                     continue;
                 }
 
-                if self.provenance.source.is_some() && erased_warnings.is_succeeded(&holders) {
-                    let has_copy = holders.iter().any(|it| origins.contains_key(&it.id));
-                    self.succeed_warning(draft, &erased_warnings.edits, has_copy);
-                    notes = erased_warnings.notes_for(member, draft);
+                if self.provenance.source.is_some()
+                    && let Some(succession) = erased_warnings.succession(draft, &holders, &origins)
+                {
+                    self.succeed_warning(draft, &succession.edits, succession.has_copy);
+                    own_holders = Some(succession.holders);
                     match self.prepare(&mut item, &mut by_names) {
                         Ok(narrowed) => audiences = narrowed,
                         Err(error) => {
@@ -326,8 +327,17 @@ impl Import<'_> {
                 }
             }
 
+            // An erased warning can return after messages that have only the others of its bulletin.
+            let mut notes = Vec::new();
+            if self.provenance.source.is_some()
+                && let ItemContent::Alert(draft) = &item.content
+            {
+                notes = erased_warnings.notes_for(member, draft);
+            }
+
+            let own_holders = own_holders.as_ref().unwrap_or(&holders);
             let audience = self
-                .select_audience(&mut item, &audiences, &holders, &origins)
+                .select_audience(&mut item, &audiences, own_holders, &origins)
                 .await?;
             if let Some(status) = self
                 .ended_among_more(&item, &audiences, audience.as_ref())

@@ -22,6 +22,7 @@ use vatra_schema::view::{AlertView, View};
 use super::false_positives::Report;
 use super::reader::RecordReader;
 use super::visible_records::VisibleRecords;
+use super::warning_traits::WarningTraits;
 
 /// Maximum number of indicators in one note, which keeps it within the size of a change.
 const NOTE_INDICATORS_MAX: usize = 500;
@@ -46,6 +47,9 @@ pub(crate) struct KeptEdits {
     pub(crate) restricted_at: Option<WallMs>,
     /// Whether the erased alert was a copy that had outlived its original, whose tombstone allows no successor.
     pub(crate) succeeds_orphan: bool,
+    /// For a CAP warning, what tells its successor from the other warnings of its bulletin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<WarningTraits>,
 }
 
 /// A person's choice for a field that can be empty.
@@ -208,6 +212,7 @@ impl KeptEdits {
         self.report = later.report.or(self.report);
         self.restricted_at = later.restricted_at.max(self.restricted_at);
         self.succeeds_orphan |= later.succeeds_orphan;
+        self.warning = later.warning.or(self.warning.take());
     }
 
     /// Applies the decisions to a version of the item, so that no alert ever blocks what people have unblocked.

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "this whole crate is a test")]
 
 mod beliefs;
+mod bulletins;
 mod calls;
 mod checks;
 mod disclosure;

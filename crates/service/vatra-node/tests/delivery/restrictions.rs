@@ -36,7 +36,7 @@ async fn urgencies(site: &Site) -> Vec<bool> {
 }
 
 /// Runs the commands that the desk's urgent notices give, and waits for the polls that follow.
-async fn erase_as_asked(site: &Site) {
+pub(crate) async fn erase_as_asked(site: &Site) {
     while let Some(request) = notices(&site.node()).await.into_iter().find(|it| it.urgent) {
         let text = request.text.unwrap();
         let (_, command) = text.split_once("`vatra erase ").unwrap();

@@ -3,6 +3,9 @@
 //! The earlier messages must not bring the warning back, and a later one starts a successor with the decisions of people.
 //! A message need not reference the first one, so private notes lead from each message to the item of the erased alert.
 //! They are active, so they are never pruned.
+//!
+//! A bulletin has several warnings. The decisions about one of them apply to the warning of a later message that resembles it
+//! more than it resembles any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::sync::Arc;
 use vatra_api_types::{IfMatch, ImportItem, ServiceError};
 use vatra_formats::identity::{fingerprint, item_of};
 use vatra_formats::import::cap::{Lineage, Role};
-use vatra_protocol::{Class, MemberCode, WallMs};
+use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
@@ -19,7 +22,7 @@ use vatra_schema::view::AlertView;
 use crate::import::Sources;
 use crate::import::copies::Chain;
 use crate::import::versions::{Generations, Gone};
-use crate::read::{KeptEdits, RecordReader};
+use crate::read::{KeptEdits, RecordReader, Resemblance, WarningTraits};
 use crate::records::{NewAlert, OnExisting};
 
 /// The classification of a note that lists messages. Its body is the item of the erased alert.
@@ -30,15 +33,75 @@ const NOTE_MESSAGES_MAX: usize = 100;
 /// The erased warnings that a message concerns. The default is none.
 #[derive(Default)]
 pub(in crate::import) struct ErasedWarnings {
-    /// The items of those that may have a successor.
-    items: Vec<String>,
-    pub(in crate::import) edits: KeptEdits,
+    /// Those that may have a successor, in the order of their restrictions.
+    restricted: Vec<ErasedWarning>,
     /// Whether the message was one of theirs.
     has_message: bool,
     /// Whether one had ended before it was erased, and therefore stays ended.
     pub(in crate::import) has_ended: bool,
     /// Whether the marks on the messages stem from the erasure of an original, which its copy had outlived.
     pub(in crate::import) outranks_marks: bool,
+}
+
+struct ErasedWarning {
+    item: String,
+    edits: KeptEdits,
+}
+
+/// What one warning of a message takes over from erased ones.
+#[derive(Default)]
+pub(in crate::import) struct Succession {
+    pub(in crate::import) edits: KeptEdits,
+    /// Whether a person has readdressed their successor, and has thereby chosen its readers anew.
+    pub(in crate::import) has_copy: bool,
+    /// The alerts whose readers it may keep. Those of the other warnings of a bulletin say nothing about it.
+    pub(in crate::import) holders: Vec<Arc<AlertView>>,
+}
+
+/// An active warning that shares a message with the one that is being imported.
+struct Relative<'a> {
+    alert: &'a Arc<AlertView>,
+    traits: WarningTraits,
+}
+
+impl ErasedWarning {
+    /// Returns whether `alert` was in force beside this warning, and therefore is not its successor.
+    fn had_sibling(&self, alert: &AlertView) -> bool {
+        let mut states = alert.source_states.iter();
+        !alert.status.is_terminal()
+            && states.any(|state| state.modified_at <= self.edits.restricted_at)
+    }
+
+    /// Returns how much `warning` resembles this one or its successor, or `None` if it continues a sibling instead.
+    fn resemblance(
+        &self,
+        warning: &WarningTraits,
+        relatives: &[Relative<'_>],
+    ) -> Option<Resemblance> {
+        let mut own = self.traits().resemblance(warning);
+        if let Some(successor) = self.successor(relatives) {
+            own = own.max(successor.traits.resemblance(warning));
+        }
+
+        let mut siblings = relatives.iter().filter(|it| self.had_sibling(it.alert));
+        let is_closest =
+            siblings.all(|it| own.has_same_event && own > it.traits.resemblance(warning));
+        is_closest.then_some(own)
+    }
+
+    /// Returns the one of `relatives` that has continued this warning.
+    fn successor<'r>(&self, relatives: &'r [Relative<'r>]) -> Option<&'r Relative<'r>> {
+        let traits = self.traits();
+        let later = relatives.iter().filter(|it| !self.had_sibling(it.alert));
+        let scored = later.map(|it| (it, traits.resemblance(&it.traits)));
+
+        let (closest, resemblance) = scored.max_by_key(|(_, resemblance)| *resemblance)?;
+        (resemblance.has_same_event && resemblance.shared_places > 0).then_some(closest)
+    }
+
+    fn traits(&self) -> WarningTraits {
+        self.edits.warning.clone().unwrap_or_default()
+    }
 }
 
 impl ErasedWarnings {
@@ -74,10 +137,14 @@ impl ErasedWarnings {
 
         for (id, generations) in erased {
             found.has_message |= *id == item.external_id;
-            found.items.push(id.clone());
-            found.edits.merge(generations.kept_edits.clone());
+            found.restricted.push(ErasedWarning {
+                item: id.clone(),
+                edits: generations.kept_edits.clone(),
+            });
         }
-        found.outranks_marks = found.edits.succeeds_orphan && !has_other_ending;
+
+        let succeeds_orphan = found.restricted.iter().any(|it| it.edits.succeeds_orphan);
+        found.outranks_marks = succeeds_orphan && !has_other_ending;
         Ok(found)
     }
 
@@ -87,13 +154,67 @@ impl ErasedWarnings {
         sent: Option<WallMs>,
         holders: &[Arc<AlertView>],
     ) -> bool {
-        let is_earlier = sent.is_some() && sent <= self.edits.restricted_at;
-        is_earlier && (self.has_message || !self.has_sibling(holders))
+        let Some(latest) = self.restricted.last() else {
+            return false;
+        };
+
+        let is_earlier = sent.is_some() && sent <= latest.edits.restricted_at;
+        let has_sibling = holders.iter().any(|alert| latest.had_sibling(alert));
+        is_earlier && (self.has_message || !has_sibling)
     }
 
-    /// Returns whether the decisions about the erased warnings apply to a message with these `holders`.
-    pub(in crate::import) fn is_succeeded(&self, holders: &[Arc<AlertView>]) -> bool {
-        !self.items.is_empty() && !self.has_sibling(holders)
+    /// Returns what `draft` takes over, or `None` if it succeeds no erased warning. `origins` has the copies among `holders`.
+    pub(in crate::import) fn succession(
+        &self,
+        draft: &AlertDraft,
+        holders: &[Arc<AlertView>],
+        origins: &BTreeMap<RecordId, Option<Audience>>,
+    ) -> Option<Succession> {
+        if self.restricted.is_empty() {
+            return None;
+        }
+
+        let active = holders.iter().filter(|alert| !alert.status.is_terminal());
+        let relatives = Vec::from_iter(active.map(|alert| Relative {
+            alert,
+            traits: WarningTraits::of_alert(alert),
+        }));
+
+        let traits = WarningTraits::of_draft(draft);
+        let candidates = self.restricted.iter();
+        let candidates = Vec::from_iter(
+            candidates.filter_map(|it| Some((it, it.resemblance(&traits, &relatives)?))),
+        );
+
+        // The only warning of a message replaces all that it references.
+        let has_several_parts = Lineage::of_draft(draft).is_some_and(|it| it.has_several_parts());
+
+        let mut succession: Option<Succession> = None;
+        for (erased, resemblance) in &candidates {
+            // Warnings that were restricted at different times can be generations of one.
+            let is_closer = |(other, theirs): &(&ErasedWarning, Resemblance)| {
+                let is_sibling = other.edits.restricted_at == erased.edits.restricted_at;
+                (theirs.has_same_event && !resemblance.has_same_event)
+                    || (is_sibling && theirs > resemblance)
+            };
+            if has_several_parts && candidates.iter().any(is_closer) {
+                continue;
+            }
+
+            let mut own = Vec::from_iter(erased.successor(&relatives));
+            if !has_several_parts {
+                own.extend(relatives.iter().filter(|it| !erased.had_sibling(it.alert)));
+            }
+
+            let found = succession.get_or_insert_default();
+            found.edits.merge(erased.edits.clone());
+            found.has_copy |= own.iter().any(|it| origins.contains_key(&it.alert.id));
+            found
+                .holders
+                .extend(own.into_iter().map(|it| it.alert.clone()));
+        }
+
+        succession
     }
 
     /// Returns the notes through which a message that references only `message` finds these warnings too.
@@ -106,18 +227,13 @@ impl ErasedWarnings {
             return Vec::new();
         };
 
-        let own = Vec::from_iter(lineage.applied_ids());
-        let notes = self.items.iter();
+        // The warnings of one message share their notes.
+        let without_position = |id: String| id.split(',').next().unwrap_or_default().to_owned();
+        let own = Vec::from_iter(lineage.applied_ids().map(without_position));
+        let notes = self.restricted.iter();
         notes
-            .map(|item| note(member, item, &own, lineage.sent, message.tlp))
+            .map(|erased| note(member, &erased.item, &own, lineage.sent, message.tlp))
             .collect()
-    }
-
-    /// Returns whether one of `holders` is a warning of the same bulletin that has stayed in force.
-    fn has_sibling(&self, holders: &[Arc<AlertView>]) -> bool {
-        let active = holders.iter().filter(|alert| !alert.status.is_terminal());
-        let mut states = active.flat_map(|alert| &alert.source_states);
-        states.any(|state| state.modified_at <= self.edits.restricted_at)
     }
 }
 
