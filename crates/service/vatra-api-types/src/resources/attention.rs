@@ -89,7 +89,7 @@ pub enum AttentionKind {
     WrongClock,
     /// Concurrent edits of the `fields` of our contact that `title` names contradict each other.
     ContactConflict,
-    /// The source of one of our alerts has restricted it, or has a version that the alert does not get. `text` says which.
+    /// A source has restricted an alert, has a version that it does not get, or has drafts at another node. `text` says which.
     SourceNotice,
 }
 
@@ -446,7 +446,7 @@ impl AttentionItem {
             AttentionKind::ContactConflict => "Conflicting edits of a contact".to_owned(),
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
             AttentionKind::FeedFailed => "Warnings or alarms are not being imported".to_owned(),
-            AttentionKind::SourceNotice => "A source has restricted or changed an alert".to_owned(),
+            AttentionKind::SourceNotice => "A source needs attention".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
             AttentionKind::PagesHeld => "Pages are held while this node catches up".to_owned(),
             AttentionKind::WrongClock => "The clock of a node is wrong".to_owned(),

@@ -877,7 +877,7 @@ export const MESSAGES = {
   'attention.noPagerAddress': 'A person on shift has no pager address',
   'attention.pageFailed': 'Pages are not being delivered',
   'attention.feedFailed': 'Warnings or alarms are not being imported',
-  'attention.sourceNotice': 'A source has restricted or changed an alert',
+  'attention.sourceNotice': 'A source needs attention',
   'attention.nodeFailed': 'This node cannot store alerts',
   'attention.wrongClock': 'The clock of a node is wrong',
   'attention.pagesHeld': 'Pages are held while this node catches up',

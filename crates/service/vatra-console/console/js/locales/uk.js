@@ -967,7 +967,7 @@ export const MESSAGES = {
   'attention.pageFailed': 'Виклики черговому не доставляються',
   'attention.feedFailed':
     'Попередження або сигнали моніторингу не імпортуються',
-  'attention.sourceNotice': 'Джерело обмежило або змінило оповіщення',
+  'attention.sourceNotice': 'Джерело потребує уваги',
   'attention.nodeFailed': 'Цей вузол не може зберігати оповіщення',
   'attention.wrongClock': 'Годинник вузла показує хибний час',
   'attention.pagesHeld': 'Виклики відкладено, доки вузол синхронізується',
