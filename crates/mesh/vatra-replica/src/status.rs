@@ -113,6 +113,8 @@ pub struct NodeStatus {
     pub diverged_since: Option<MonoMs>,
     /// What its last beacon says about maintenance, or `None` if no beacon has arrived.
     pub window: Option<WindowReport>,
+    /// The nodes to which it had links according to its last beacon.
+    pub neighbours: Vec<NodeKey>,
 }
 
 /// What a node's last beacon says about maintenance.
@@ -272,6 +274,7 @@ impl Replica {
         let status = |node: NodeKey| {
             let latest = self.gossip.beacons().get(&node);
             let is_spare = self.peers.get(&node).is_some_and(|peer| peer.is_spare());
+            let links = latest.map_or(&[][..], |latest| &latest.beacon.neighbours);
             NodeStatus {
                 node,
                 member: self.trust.member(&node),
@@ -298,6 +301,7 @@ impl Replica {
                     since: latest.window_since,
                     clock: latest.beacon.clock,
                 }),
+                neighbours: links.iter().map(|link| link.node).collect(),
             }
         };
         others.map(status).collect()

@@ -4,12 +4,13 @@
 //! windows excuse.
 
 mod coverage;
+mod explanation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use vatra_api_types::{MaintenanceRequest, MaintenanceScope, MaintenanceWindow};
+use vatra_api_types::{CutStatus, MaintenanceRequest, MaintenanceScope, MaintenanceWindow};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::WINDOW_SECONDS_MAX;
 use vatra_protocol::wire::Window;
@@ -18,6 +19,7 @@ use vatra_replica::{Now, Trust, WindowReport};
 use vatra_runtime::clock::Clock;
 
 pub(crate) use self::coverage::Coverage;
+use self::explanation::{is_isolated, unexplained_absences};
 
 /// Smallest jump of the wall clock that moves the windows, in milliseconds. Below it, their times stay exactly the same.
 const CLOCK_JUMP_MS_MIN: u64 = 1_000;
@@ -50,6 +52,9 @@ pub(crate) struct KnownWindow {
     is_withdrawn: bool,
     /// The nodes that have been unreachable since before the window, or that it does not explain for another reason.
     absent: BTreeSet<NodeKey>,
+    /// Whether this node has become isolated by an absence that no window explains.
+    #[serde(default)]
+    has_unplanned_isolation: bool,
     reason: Option<String>,
     by: Option<String>,
 }
@@ -61,12 +66,14 @@ pub(crate) struct NodeView<'a> {
     /// The start of its current reachability, or `None` if it has not been seen since this node started.
     pub(crate) since: Option<WallMs>,
     pub(crate) report: Option<WindowReport>,
+    /// The nodes to which it had links according to its last beacon.
+    pub(crate) neighbours: &'a [NodeKey],
 }
 
 struct State {
     own: NodeCertificate,
     windows: LastWindows,
-    /// The time since which each node has been unreachable although this node reaches another member.
+    /// The time since which each node has been unreachable for a reason other than work at this node.
     missed_since: BTreeMap<NodeKey, MonoMs>,
     /// The clock reading to which the times in `windows` refer.
     anchor: Now,
@@ -105,12 +112,12 @@ impl Windows {
         self.lock().end()
     }
 
-    /// Records what the admitted `nodes` announce, and forgets the windows of all others. `is_drill` says whether this node
-    /// has cut any links.
-    pub(crate) fn follow(&self, nodes: &[NodeView<'_>], is_drill: bool) {
+    /// Records what the admitted `nodes` announce, and forgets the windows of all others. `drill` has the links that this
+    /// node has cut.
+    pub(crate) fn follow(&self, nodes: &[NodeView<'_>], drill: Option<&CutStatus>) {
         let mut state = self.lock();
         state.follow(nodes);
-        state.exclude_unrelated_absences(nodes, is_drill);
+        state.exclude_unrelated_absences(nodes, drill);
     }
 
     /// Returns the window that this node's beacons must carry.
@@ -284,34 +291,33 @@ impl State {
                 for node in nodes.iter().filter(|node| node.is_reachable) {
                     window.absent.remove(&node.certificate.key);
                 }
+                window.has_unplanned_isolation &= is_isolated(&self.own, nodes);
             }
         }
     }
 
-    /// Keeps the windows that cover this node from explaining an absence that lasts while it reaches another member.
-    fn exclude_unrelated_absences(&mut self, nodes: &[NodeView<'_>], is_drill: bool) {
+    /// Keeps the windows that cover this node from excusing a lasting absence that its work or its `drill` does not explain.
+    fn exclude_unrelated_absences(&mut self, nodes: &[NodeView<'_>], drill: Option<&CutStatus>) {
         let earlier = std::mem::take(&mut self.missed_since);
-
-        // A drill also cuts this node off from whatever it has reached through the members that it names.
-        let mut reached = nodes.iter().filter(|node| node.is_reachable);
-        if is_drill || reached.all(|node| node.certificate.member == self.own.member) {
-            return;
-        }
+        let is_isolated = is_isolated(&self.own, nodes);
 
         let now = self.now;
-        for node in nodes.iter().filter(|node| !node.is_reachable) {
-            let other = node.certificate;
+        for other in unexplained_absences(&self.own, nodes, drill) {
             let since = earlier.get(&other.key).copied().unwrap_or(now.mono);
             self.missed_since.insert(other.key, since);
             if now.mono.since(since) < LINK_SPREAD_MS {
                 continue;
             }
 
+            let is_announced = self.open_windows().any(|(key, it)| it.covers(key, other));
             for (announcer, window) in &mut self.windows {
                 let is_ours = window.end() > now.wall && window.covers(announcer, &self.own);
-                if is_ours && !window.covers(announcer, other) {
-                    window.absent.insert(other.key);
+                if !is_ours || window.covers(announcer, other) {
+                    continue;
                 }
+
+                let is_new = window.absent.insert(other.key);
+                window.has_unplanned_isolation |= is_new && is_isolated && !is_announced;
             }
         }
     }
@@ -400,6 +406,7 @@ impl State {
             until,
             is_withdrawn: false,
             absent,
+            has_unplanned_isolation: replaced.is_some_and(|it| it.has_unplanned_isolation),
             reason: None,
             by: None,
         }

@@ -94,8 +94,8 @@ impl Admin {
 
     /// Records the windows of other nodes, keeps our beacon up to date, and returns the open windows.
     pub(super) fn review_windows(&self, replica: &ReplicaStatus) -> Vec<MaintenanceWindow> {
-        let is_drill = self.drills.active().is_some();
-        self.mesh.follow_windows(replica, is_drill);
+        let drill = self.drills.active();
+        self.mesh.follow_windows(replica, drill.as_ref());
 
         // This covers a start, the expiry of the window, and an announcement that found the mailbox full.
         if replica.window != self.context.windows().announced() {

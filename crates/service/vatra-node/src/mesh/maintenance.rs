@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::{MaintenanceRequest, MaintenanceWindow, MemberStatus, Reachability};
+use vatra_api_types::{
+    CutStatus, MaintenanceRequest, MaintenanceWindow, MemberStatus, Reachability,
+};
 use vatra_protocol::WallMs;
 use vatra_replica::{ReplicaStatus, Trust};
 use vatra_runtime::clock::wall;
@@ -11,11 +13,11 @@ use super::MeshView;
 use crate::windows::{Coverage, NodeView};
 
 impl MeshView {
-    /// Records the windows in the beacons of other nodes. `is_drill` says whether this node has cut any links.
-    pub(crate) fn follow_windows(&self, replica: &ReplicaStatus, is_drill: bool) {
+    /// Records the windows in the beacons of other nodes. `drill` has the links that this node has cut.
+    pub(crate) fn follow_windows(&self, replica: &ReplicaStatus, drill: Option<&CutStatus>) {
         let trust = self.context.trust();
         let nodes = self.node_views(replica, &trust);
-        self.context.windows().follow(&nodes, is_drill);
+        self.context.windows().follow(&nodes, drill);
     }
 
     /// Opens the window that the token named `by` has requested.
@@ -50,16 +52,18 @@ impl MeshView {
         }
     }
 
-    fn node_views<'a>(&self, replica: &ReplicaStatus, trust: &'a Trust) -> Vec<NodeView<'a>> {
-        let reports = BTreeMap::from_iter(replica.nodes.iter().map(|it| (it.node, it.window)));
+    fn node_views<'a>(&self, replica: &'a ReplicaStatus, trust: &'a Trust) -> Vec<NodeView<'a>> {
+        let by_key = BTreeMap::from_iter(replica.nodes.iter().map(|it| (it.node, it)));
 
         let mut views = Vec::new();
         for (_, status) in self.node_statuses(replica, trust) {
+            let gossip = by_key.get(&status.node).copied();
             views.extend(trust.node(&status.node).map(|certificate| NodeView {
                 certificate,
                 is_reachable: status.reachability != Reachability::Unreachable,
                 since: status.since,
-                report: reports.get(&status.node).copied().flatten(),
+                report: gossip.and_then(|it| it.window),
+                neighbours: gossip.map_or(&[][..], |it| &it.neighbours),
             }));
         }
         views

@@ -2,8 +2,7 @@
 //!
 //! A node is *covered* by its own window, or by a site window from its site. A member is *excused* if each of its nodes is
 //! covered, or was already unreachable when the window arrived. An absence is *planned* if the absent party is covered or
-//! excused, or if this node is covered and the absence has neither preceded that nor lasted while this node reached
-//! another member.
+//! excused, or if this node is covered and has caused the absence (`explanation.rs`).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ pub(crate) struct Coverage {
     pub(crate) excused_members: BTreeMap<MemberCode, WallMs>,
     pub(crate) planned_nodes: BTreeMap<NodeKey, WallMs>,
     pub(crate) planned_members: BTreeMap<MemberCode, WallMs>,
-    /// An isolation is planned if this node is covered, or if every other member is excused.
+    /// An isolation is planned if this node is covered and has caused it, or if every other member is excused.
     pub(crate) planned_isolation: Option<WallMs>,
 }
 
@@ -41,11 +40,12 @@ impl Coverage {
             extend(&mut coverage.covered_nodes, node.key, covered);
 
             let earlier = ours.iter().filter(|(_, it)| !it.absent.contains(&node.key));
-            let by_us = earlier.map(|(_, window)| window.end()).max();
+            let by_us = earlier.clone().map(|(_, window)| window.end()).max();
             extend(&mut coverage.planned_nodes, node.key, covered.max(by_us));
             extend(&mut coverage.planned_members, node.member, by_us);
             if node.member != own.member {
-                own_isolation = own_isolation.max(by_us);
+                let causing = earlier.filter(|(_, it)| !it.has_unplanned_isolation);
+                own_isolation = own_isolation.max(causing.map(|(_, it)| it.end()).max());
             }
         }
 

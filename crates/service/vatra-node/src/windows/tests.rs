@@ -1,3 +1,4 @@
+use vatra_api_types::CutTarget;
 use vatra_protocol::MonoMs;
 
 use super::*;
@@ -12,13 +13,23 @@ const LT_1: usize = 2;
 const LT_2: usize = 3;
 const PL_1: usize = 4;
 
+/// The neighbours of a node that has a link with each of the others.
+const EVERY_NODE: &[NodeKey] = &[
+    NodeKey([0; 32]),
+    NodeKey([1; 32]),
+    NodeKey([2; 32]),
+    NodeKey([3; 32]),
+    NodeKey([4; 32]),
+];
+
 /// The windows of ua-1, with what it knows about each node.
 struct Fixture {
     state: State,
     certificates: Vec<NodeCertificate>,
     lost_at: BTreeMap<usize, WallMs>,
     reports: BTreeMap<usize, WindowReport>,
-    is_drill: bool,
+    drill: Option<CutStatus>,
+    neighbours_of_pl: &'static [NodeKey],
 }
 
 fn minute(number: u64) -> WallMs {
@@ -39,6 +50,7 @@ fn views<'a>(
         is_reachable: !lost_at.contains_key(&index),
         since: lost_at.get(&index).copied(),
         report: reports.get(&index).copied(),
+        neighbours: EVERY_NODE,
     };
     certificates.iter().enumerate().map(view).collect()
 }
@@ -66,14 +78,32 @@ impl Fixture {
             certificates,
             lost_at: BTreeMap::new(),
             reports: BTreeMap::new(),
-            is_drill: false,
+            drill: None,
+            neighbours_of_pl: EVERY_NODE,
         }
     }
 
     fn follow(&mut self) {
-        let nodes = views(&self.certificates, &self.lost_at, &self.reports);
+        let mut nodes = views(&self.certificates, &self.lost_at, &self.reports);
+        if let Some(pl) = nodes.get_mut(PL_1) {
+            pl.neighbours = self.neighbours_of_pl;
+        }
+
         self.state.follow(&nodes);
-        self.state.exclude_unrelated_absences(&nodes, self.is_drill);
+        self.state
+            .exclude_unrelated_absences(&nodes, self.drill.as_ref());
+    }
+
+    /// Starts a drill that cuts the links to `member`.
+    fn cut(&mut self, member: &str) {
+        self.drill = Some(CutStatus {
+            members: CutTarget::Members(vec![code(member)]),
+            nodes: Vec::new(),
+            since: self.state.now.wall,
+            until: minute(30),
+            reason: "test".to_owned(),
+            by: "operator".to_owned(),
+        });
     }
 
     fn pass(&mut self, minutes: u64) {
@@ -335,7 +365,7 @@ fn own_window_explains_links_that_drop_seconds_apart_and_a_partial_drill() {
     fixture.pass(1);
     assert_eq!(fixture.planned("PL"), Some(minute(30)));
 
-    fixture.is_drill = true;
+    fixture.cut("PL");
     fixture.lost_at.remove(&LT_1);
     fixture.pass(1);
     fixture.pass(1);
@@ -350,4 +380,66 @@ fn site_window_covers_a_stopped_sibling_while_other_members_are_reachable() {
     fixture.lose(LT_2);
     fixture.pass(1);
     assert_eq!(fixture.covered(LT_2), Some(minute(30)));
+}
+
+#[test]
+fn own_drill_does_not_excuse_the_crash_of_a_third_member() {
+    let mut fixture = Fixture::new();
+    fixture.open(30);
+    fixture.cut("LT");
+    fixture.lose(PL_1);
+    fixture.pass_ms(LINK_SPREAD_MS);
+    assert_eq!(fixture.planned("PL"), None);
+}
+
+#[test]
+fn own_drill_excuses_a_member_behind_the_one_that_it_cuts_off() {
+    let mut fixture = Fixture::new();
+    fixture.neighbours_of_pl = &EVERY_NODE[LT_1..=LT_2];
+    fixture.open(30);
+    fixture.cut("LT");
+    for node in [LT_1, LT_2, PL_1] {
+        fixture.lost_at.insert(node, START);
+    }
+
+    fixture.pass(1);
+    fixture.pass(1);
+    assert_eq!(fixture.planned("PL"), Some(minute(30)));
+    assert_eq!(fixture.coverage().planned_isolation, Some(minute(30)));
+}
+
+#[test]
+fn isolation_in_a_partial_drill_is_planned_only_if_the_rest_was_known() {
+    type Preparation = fn(&mut Fixture);
+    let cases: [(Preparation, _); 3] = [
+        (|_| {}, false),
+        (|it| it.lose(PL_1), true),
+        (
+            |it| it.announce(PL_1, minute(60), MaintenanceScope::Node),
+            true,
+        ),
+    ];
+
+    for (index, (prepare, is_planned)) in cases.into_iter().enumerate() {
+        let mut fixture = Fixture::new();
+        prepare(&mut fixture);
+        fixture.open(30);
+        fixture.cut("LT");
+
+        // LT was reached through PL.
+        for node in [LT_1, LT_2, PL_1] {
+            fixture
+                .lost_at
+                .entry(node)
+                .or_insert(fixture.state.now.wall);
+        }
+        fixture.pass(1);
+        fixture.pass(1);
+
+        // An extension changes nothing.
+        fixture.open(30);
+        let planned = fixture.coverage().planned_isolation;
+        assert_eq!(planned.is_some(), is_planned, "case {index}");
+        assert!(fixture.planned("LT").is_some(), "case {index}");
+    }
 }
