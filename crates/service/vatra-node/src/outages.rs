@@ -103,12 +103,17 @@ impl Outages {
         let query = self.query(since, until)?;
 
         // An alert that was late at this node may have reached a sibling in time, before the period.
-        let own = self.excerpt(query.since, query.until);
-        let earliest = query.earliest_publication([&own]);
+        let outages = self.clone();
+        let (query, earliest) = read_store(move || {
+            let own = outages.excerpt(query.since, query.until);
+            let earliest = query.earliest_publication([&own]);
+            Ok((query.clone(), earliest))
+        })
+        .await?;
         let responses = self.exchange.ask(earliest, query.until).await;
 
         let outages = self.clone();
-        let (query, history, silent_nodes) = read_store(move || {
+        let (query, history, silent_nodes, unsaved_nodes) = read_store(move || {
             let trust = outages.context.trust();
             let mut excerpts = BTreeMap::new();
             let mut silent_nodes = Vec::new();
@@ -126,7 +131,9 @@ impl Outages {
             excerpts.insert(outages.context.name.clone(), own);
 
             let history = SiteHistory::merge(&query, &excerpts);
-            Ok((query.clone(), history, silent_nodes))
+            excerpts.retain(|_, excerpt| excerpt.is_unsaved);
+            let unsaved_nodes = Vec::from_iter(excerpts.into_keys());
+            Ok((query.clone(), history, silent_nodes, unsaved_nodes))
         })
         .await?;
 
@@ -155,6 +162,7 @@ impl Outages {
             until: query.until,
             complete_since,
             silent_nodes,
+            unsaved_nodes,
             availability: history.availability,
             outages,
             late_alerts,
@@ -248,7 +256,9 @@ impl Outages {
     }
 
     fn excerpt(&self, since: WallMs, until: WallMs) -> Excerpt {
-        self.recorder.lock().excerpt(since, until, self.now())
+        let mut excerpt = self.recorder.lock().excerpt(since, until, self.now());
+        excerpt.is_unsaved = self.save_error.lock().is_some();
+        excerpt
     }
 
     async fn answer_siblings(self: &Arc<Self>) {

@@ -8,14 +8,12 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use vatra_api_types::routes::{ReadOutages, ReadStatus};
-use vatra_api_types::{FindingCode, OutageReport};
-use vatra_config::layout::OUTAGES_FILE;
+use vatra_api_types::OutageReport;
+use vatra_api_types::routes::ReadOutages;
 use vatra_config::privileges::as_owner;
 use vatra_protocol::WallMs;
 
 use self::rows::{AvailabilityRow, caveats, late_rows, outage_rows, outages_heading};
-use super::api::Api;
 use super::exit::Exit;
 use super::print::{self, Printer};
 use super::status::format_time;
@@ -56,21 +54,7 @@ pub(crate) fn run(args: &OutagesArgs, target: &Target, out: &mut Printer) -> any
         caveats(&report).iter().for_each(|it| print::warning(it));
     }
 
-    warn_if_unsaved(&api);
     Ok(Exit::Success)
-}
-
-/// Repeats the node's issue about the file of the record, if it has one. The report does not depend on the status.
-fn warn_if_unsaved(api: &Api) {
-    let Ok(response) = api.call(ReadStatus {}) else {
-        return;
-    };
-
-    for issue in &response.status.issues {
-        if issue.code == FindingCode::AuditFailed && issue.message.starts_with(OUTAGES_FILE) {
-            print::warning(&print::sanitize(&issue.message));
-        }
-    }
 }
 
 fn show(report: &OutageReport, out: &mut Printer) -> io::Result<()> {

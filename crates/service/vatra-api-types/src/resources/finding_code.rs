@@ -100,6 +100,7 @@ finding_codes! {
     NotAdmitted = "not-admitted",
     OldCopy = "old-copy",
     OriginQuarantined = "origin-quarantined",
+    OutagesUnsaved = "outages-unsaved",
     PagerStopped = "pager-stopped",
     Paused = "paused",
     PeerClock = "peer-clock",

@@ -22,6 +22,8 @@ pub struct OutageReport {
     pub complete_since: WallMs,
     /// Names of the site's nodes that did not answer. What only they have observed is missing.
     pub silent_nodes: Vec<String>,
+    /// Names of the answering nodes that cannot save their record. A restart loses what they have observed since the failure.
+    pub unsaved_nodes: Vec<String>,
     /// The site, then its nodes if it has several, and then the other members.
     pub availability: Vec<Availability>,
     /// The outages, ordered by their start.

@@ -39,6 +39,7 @@ const report = {
   until: at('23:00'),
   complete_since: at('00:00'),
   silent_nodes: [],
+  unsaved_nodes: [],
   truncated: false,
   availability: [{ scope: 'site' }, { scope: 'member' }, { scope: 'member' }],
   outages: [
@@ -95,13 +96,15 @@ test('no outage is rounded to nothing', () => {
 test('a report says what it lacks', () => {
   assert.deepEqual(caveatsOf(report), []);
 
-  const [silent, incomplete] = caveatsOf({
+  const [silent, incomplete, unsaved] = caveatsOf({
     ...report,
     silent_nodes: ['kyiv-2'],
+    unsaved_nodes: ['kyiv-3'],
     complete_since: at('01:00'),
   });
   assert.match(silent, /^No answer from kyiv-2/);
   assert.match(incomplete, /01:00 UTC/);
+  assert.match(unsaved, /cannot be saved at kyiv-3/);
 });
 
 test('a member that was cut off before a restart is not called never seen', () => {

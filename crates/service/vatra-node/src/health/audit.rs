@@ -6,7 +6,7 @@ use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_config::layout::OUTAGES_FILE;
 use vatra_runtime::audit::AuditHealth;
 
-use super::{Code, FindingExt, Findings, finding};
+use super::{Code, Findings, finding};
 
 pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
     if let Some(error) = &audit.error {
@@ -53,5 +53,5 @@ pub(super) fn check_outages(error: Option<&str>, dir: &Path, findings: &mut Find
         "make sure that the node can read and write {}",
         file.display()
     );
-    findings.add(finding(Warning, Code::AuditFailed, message, remedy).about(OUTAGES_FILE));
+    findings.add(finding(Warning, Code::OutagesUnsaved, message, remedy));
 }

@@ -125,6 +125,9 @@ pub(super) struct Excerpt {
     /// The ends of the windows that the node has announced for its site.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) window_ends: Vec<WallMs>,
+    /// Whether the node fails to save its record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unsaved: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -215,7 +215,7 @@ fn unwritable_record_is_reported_and_invents_no_downtime() {
         fs::rename(&path, &saved).unwrap();
         fs::create_dir(&path).unwrap();
         advance(25).await;
-        let finding = federation.finding(FindingCode::AuditFailed).await;
+        let finding = federation.finding(FindingCode::OutagesUnsaved).await;
         assert!(finding.is_some_and(|it| it.contains(OUTAGES_FILE)));
 
         federation.stop(0).await;
@@ -227,7 +227,44 @@ fn unwritable_record_is_reported_and_invents_no_downtime() {
         let report = report(&federation, 0, since).await;
         assert_eq!(report.outages, []);
         assert!(row(&report, "LT").unknown_ms >= 25_000, "{report:?}");
-        assert_eq!(federation.finding(FindingCode::AuditFailed).await, None);
+        assert_eq!(federation.finding(FindingCode::OutagesUnsaved).await, None);
+    });
+}
+
+#[test]
+fn unwritable_record_warns_its_node_and_the_readers_of_the_site_until_it_is_saved() {
+    const LT: usize = 2;
+
+    in_paused_time(async {
+        let federation = Federation::with_site_of(2).await;
+        let pager = add_pager(&federation).await;
+        let since = wall();
+        let has_issue = async |node| {
+            let status = federation.node(node).admin().status(&admin()).await;
+            let mut issues = status.unwrap().issues.into_iter();
+            issues.any(|it| it.code == FindingCode::OutagesUnsaved)
+        };
+
+        let path = federation.dir(1).join(OUTAGES_FILE);
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        advance(25).await;
+
+        let name = federation.node(1).identity().node;
+        let reader = Caller::new("reader", Role::Subscriber, Tlp::Green);
+        for node in [0, 1] {
+            let report = report_for(&federation, node, &reader, since).await;
+            assert_eq!(report.unsaved_nodes, [&*name]);
+        }
+        assert_eq!(report(&federation, LT, since).await.unsaved_nodes, [""; 0]);
+        assert!(has_issue(1).await && !has_issue(0).await && !has_issue(LT).await);
+        assert!(pager.state().messages.is_empty());
+
+        fs::remove_dir(&path).unwrap();
+        advance(12).await;
+        assert!(!has_issue(1).await);
+        assert_eq!(report(&federation, 0, since).await.unsaved_nodes, [""; 0]);
+        assert!(fs::read_to_string(&path).unwrap().contains("began"));
     });
 }
 

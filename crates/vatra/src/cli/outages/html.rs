@@ -212,6 +212,7 @@ mod tests {
     fn page_is_labelled_and_self_contained_and_escapes_foreign_text() {
         let page = page(&example());
         assert!(page.contains("<title>TLP:AMBER"), "{page}");
+        assert!(page.contains("cannot be saved at kyiv-2"), "{page}");
         assert!(
             page.contains("silent") && !page.contains("<b>silent"),
             "{page}"

@@ -147,6 +147,12 @@ pub(in crate::cli) fn caveats(report: &OutageReport) -> Vec<String> {
         caveats
             .push("The oldest rows are omitted. Choose a shorter period to see them.".to_owned());
     }
+    if !report.unsaved_nodes.is_empty() {
+        caveats.push(format!(
+            "The record cannot be saved at {}. A restart loses its latest part; run `vatra doctor` there.",
+            report.unsaved_nodes.join(", ")
+        ));
+    }
 
     caveats
 }
@@ -234,7 +240,7 @@ pub(in crate::cli) mod tests {
 
         let report = json!({
             "tlp": "amber", "member": "UA", "site": "kyiv", "since": at("00:00"), "until": at("23:00"),
-            "complete_since": at("00:00"), "silent_nodes": [], "truncated": false,
+            "complete_since": at("00:00"), "silent_nodes": [], "unsaved_nodes": ["kyiv-2"], "truncated": false,
             "availability": [availability("site", "kyiv", 1), availability("member", "LT", 0), availability("member", "PL", 0)],
             "outages": [
                 {"scope": "site", "name": "kyiv", "from": at("00:00"), "until": at("00:04"), "cause": "crashed", "planned": false, "group": 1},

@@ -145,11 +145,19 @@ export function lateRows(report) {
  * Returns a sentence for each thing that the report lacks.
  * @param {Api<'OutageReport'>} report
  */
-export const caveatsOf = ({ silent_nodes, complete_since, since, truncated }) =>
+export const caveatsOf = ({
+  silent_nodes,
+  unsaved_nodes,
+  complete_since,
+  since,
+  truncated,
+}) =>
   [
     silent_nodes.length > 0 &&
       t('outages.silent', { nodes: formatList(silent_nodes) }),
     complete_since > since &&
       t('outages.completeSince', { time: formatTime(complete_since) }),
     truncated && t('outages.truncated'),
+    unsaved_nodes.length > 0 &&
+      t('outages.unsaved', { nodes: formatList(unsaved_nodes) }),
   ].filter(text => text !== false);

@@ -732,6 +732,8 @@ export const MESSAGES = {
     one: '{count} earlier row is not shown.',
     other: '{count} earlier rows are not shown.',
   },
+  'outages.unsaved':
+    'The record cannot be saved at {nodes}. A restart loses its latest part.',
   'outages.silent':
     'No answer from {nodes}. Outages and late alerts may be missing or overstated.',
   'outages.completeSince': 'The record is complete only from {time}.',
