@@ -1,7 +1,8 @@
 //! The open pages that no sibling may know of, which this node must close even after a crash.
 //!
 //! While two nodes page at once, the site keeps only one of their reports. Each node therefore saves its own pages in a
-//! file until it is the only pager again.
+//! file until it is the only pager again. The file also has the statements for which the site's state has no room, and which
+//! this node must therefore correct.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -56,10 +57,10 @@ impl UnsharedPages {
     /// Replaces the pages of the pager `name` with those of `report`. It does not wait for the disk.
     pub(crate) fn set(&self, name: &str, report: &PagerReport) {
         let mut pages = PagerReport::default();
-        pages.add_pages(report.clone());
+        pages.add_work(report);
 
         self.current.send_if_modified(|saved| {
-            if !pages.has_pages() {
+            if !pages.has_work() {
                 return saved.0.remove(name).is_some();
             }
 

@@ -109,10 +109,15 @@ impl Pager {
         }
     }
 
-    /// Makes the pager only close its pages from now on, because another node has taken over and has written `report`.
+    /// Makes the pager only close and correct its pages from now on, because another node has taken over and has written
+    /// `report`.
     pub fn step_down(&mut self, report: &PagerReport) {
-        self.schedule.may_open = false;
-        self.schedule.open_at_successor = report.pages.keys().cloned().collect();
+        self.schedule.step_down(report);
+    }
+
+    /// Tells the pager what the site has `saved` of its report. Returns whether [`PagerReport::unshared_part`] has changed.
+    pub fn note_saved(&mut self, saved: &PagerReport) -> bool {
+        self.schedule.note_saved(saved)
     }
 
     /// Returns whether a page has been sent and not closed.

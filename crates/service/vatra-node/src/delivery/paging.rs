@@ -44,7 +44,8 @@ pub(super) struct PagerTask {
 
 /// What this node remembers of a pager while the job moves between nodes.
 pub(super) struct PagerMemory {
-    /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
+    /// The pages that this node has not closed, and its statements. The site's report lacks them if a sibling has replaced
+    /// it, or if it is full.
     open_pages: Mutex<PagerReport>,
     messages: MessageHistory,
 }
@@ -58,15 +59,16 @@ impl PagerMemory {
         }
     }
 
-    pub(super) fn has_open_pages(&self) -> bool {
-        self.open_pages.lock().has_pages()
+    pub(super) fn has_work(&self) -> bool {
+        self.open_pages.lock().has_work()
     }
 }
 
 impl PagerTask {
     /// Pages until the future is dropped.
     ///
-    /// Once another node has taken over, it only closes its own pages. That node may not know them, after a split.
+    /// Once another node has taken over, it only closes and corrects its own pages. That node may not know them, after a
+    /// split or a flood.
     pub(super) async fn run(self) {
         if self.sink.begin().await.is_none() {
             return;
@@ -98,7 +100,7 @@ impl PagerTask {
         if !self.sink.turn.is_displaced() {
             saved = self.writer.saved();
         }
-        saved.add_pages(self.memory.open_pages.lock().clone());
+        saved.add_work(&self.memory.open_pages.lock());
 
         let origin = self.sink.origin();
         let pager = Pager::new(sink, config.clone(), origin, self.console_url(), saved);
@@ -178,20 +180,15 @@ impl PagerTask {
             let explain = |items| self.desk.closings(items);
             let is_busy = pager.step(desk.clone(), explain).await;
 
-            let mut report = pager.report();
-            self.memory.open_pages.lock().clone_from(&report);
-
             let is_idle = |standby| matches!(standby, Standby::Idle { .. });
             if is_busy || turn.is_displaced() || !site.standbys(name).into_values().all(is_idle) {
                 shared_at = Instant::now() + SHARING_TIME;
             }
-            if site.has_siblings() && Instant::now() < shared_at {
-                self.unshared_pages.set(name, &report);
-            } else {
-                self.unshared_pages.set(name, &PagerReport::default());
-            }
+            let are_pages_shared = !site.has_siblings() || Instant::now() >= shared_at;
+            let mut report = pager.report();
+            self.remember(&report, are_pages_shared);
 
-            if turn.is_displaced() && !pager.has_open_pages() {
+            if turn.is_displaced() && !pager.has_open_pages() && !report.has_work() {
                 drop((test, tests));
                 std::future::pending::<!>().await;
             }
@@ -202,6 +199,9 @@ impl PagerTask {
                 self.lateness
                     .note_pager(name, self.sink.generation, &progress);
                 self.writer.save(report).await;
+                if pager.note_saved(&self.writer.saved()) {
+                    self.remember(&pager.report(), are_pages_shared);
+                }
             }
 
             if let Some(test) = test
@@ -211,6 +211,18 @@ impl PagerTask {
             } else if !is_busy {
                 sleep(INTERVAL).await;
             }
+        }
+    }
+
+    /// Keeps `report` in memory, and writes to this node's file what the site may lack of it.
+    fn remember(&self, report: &PagerReport, are_pages_shared: bool) {
+        self.memory.open_pages.lock().clone_from(report);
+
+        let name = &self.sink.name;
+        if are_pages_shared {
+            self.unshared_pages.set(name, &report.unshared_part());
+        } else {
+            self.unshared_pages.set(name, report);
         }
     }
 

@@ -338,14 +338,14 @@ impl Scheduler {
         }
     }
 
-    /// Returns whether this node has left pages open in an earlier process, although a sibling delivers the pager `name`.
+    /// Returns whether this node has pages or statements left, although a sibling delivers the pager `name`.
     fn must_close_pages(&self, name: &str, inspection: &Inspection, job: &Job) -> bool {
         let JobKind::Pager(memory) = &job.kind else {
             return false;
         };
 
         let is_sibling = matches!(self.context.site().deliverer(name), Deliverer::Sibling(_));
-        is_sibling && inspection.rank > 0 && memory.has_open_pages()
+        is_sibling && inspection.rank > 0 && memory.has_work()
     }
 
     fn audit_stop(&self, name: &str) {

@@ -1,4 +1,7 @@
 //! The saved state of a pager, and its size limit.
+//!
+//! The site's state may have no room for all statements of a flood. The others are *unshared*: the node that has made them
+//! keeps them in a file, and corrects them itself, even after a sibling has taken over.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +42,8 @@ pub struct PagerReport {
     pub(super) informed_of_others: Option<Informed>,
     /// The statements that may need a correction, by the ID of their item.
     pub(super) unreviewed: BTreeMap<String, Statement>,
+    /// The IDs of the items whose statements the site's state lacks.
+    pub(super) unshared: BTreeSet<String>,
 }
 
 /// The JSON form of a [`PagerReport`]. The report of an ordinary sink that a pager has replaced lacks most members.
@@ -59,6 +64,8 @@ struct StoredReport {
     informed_of_others: Option<Informed>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unreviewed: BTreeMap<String, Statement>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unshared: BTreeSet<String>,
     /// If the members above lack anything: the whole report without its failures, compressed with zstd, in Base64.
     #[serde(skip_serializing_if = "String::is_empty")]
     packed: String,
@@ -77,10 +84,34 @@ struct StoredPage {
 }
 
 impl PagerReport {
-    /// Returns whether a page has not been closed.
+    /// Returns whether a page has not been closed, or a statement is left that no other node would correct.
     #[must_use]
-    pub fn has_pages(&self) -> bool {
-        !self.pages.is_empty()
+    pub fn has_work(&self) -> bool {
+        !self.pages.is_empty() || !self.unshared.is_empty()
+    }
+
+    /// Returns the unshared statements, with the shared pages that have any of them.
+    #[must_use]
+    pub fn unshared_part(&self) -> PagerReport {
+        let mut part = PagerReport::default();
+        for (id, page) in self.shared_pages() {
+            if page.shown.keys().any(|item| self.unshared.contains(item)) {
+                part.pages.insert(id.clone(), page.clone());
+            }
+        }
+
+        part.add_unshared_statements(self);
+        part
+    }
+
+    /// Returns the IDs of the items about which this report has a statement. A page of its own needs none.
+    pub(super) fn stated_items(&self) -> BTreeSet<String> {
+        let shown = self.shared_pages().flat_map(|(_, page)| page.shown.keys());
+        self.unreviewed.keys().chain(shown).cloned().collect()
+    }
+
+    fn shared_pages(&self) -> impl Iterator<Item = (&String, &Page)> {
+        self.pages.iter().filter(|(id, page)| page.origin == **id)
     }
 
     /// Records the reason why no page can be sent. The pages stay as they are.
@@ -93,14 +124,45 @@ impl PagerReport {
         self.failing = errors.failing;
     }
 
-    /// Adds the pages of `other` that this report lacks, and what is needed to close its copies of the others.
-    pub fn add_pages(&mut self, other: PagerReport) {
-        for (id, page) in other.pages {
-            if let Some(own) = self.pages.get_mut(&id) {
+    /// Adds the pages of `other` that this report lacks, what is needed to close its copies of the others, and its
+    /// unshared statements.
+    pub fn add_work(&mut self, other: &PagerReport) {
+        for (id, page) in &other.pages {
+            if let Some(own) = self.pages.get_mut(id) {
                 own.keys.merge(&page.keys);
-                own.paged.extend(page.paged);
+                own.paged.extend(&page.paged);
             } else {
-                self.pages.insert(id, page);
+                self.pages.insert(id.clone(), page.clone());
+            }
+        }
+
+        self.add_unshared_statements(other);
+    }
+
+    /// Adds the unshared statements of `other` that this report lacks, and who was paged about their alerts.
+    fn add_unshared_statements(&mut self, other: &PagerReport) {
+        let mut alerts = Vec::new();
+        let mut add = |own: &mut BTreeMap<String, Statement>, all: &BTreeMap<String, Statement>| {
+            for (id, statement) in all.iter().filter(|(id, _)| other.unshared.contains(*id)) {
+                own.entry(id.clone()).or_insert_with(|| statement.clone());
+                alerts.push(statement.alert);
+            }
+        };
+
+        add(&mut self.unreviewed, &other.unreviewed);
+        for (id, page) in other.shared_pages() {
+            if let Some(own) = self.pages.get_mut(id) {
+                add(&mut own.shown, &page.shown);
+            }
+        }
+        self.unshared.extend(other.unshared.iter().cloned());
+
+        for alert in alerts {
+            let informed = other.informed.get(&alert);
+            if let Some(informed) = informed.or(other.informed_of_others.as_ref()) {
+                self.informed
+                    .entry(alert)
+                    .or_insert_with(|| informed.clone());
             }
         }
     }
@@ -109,6 +171,8 @@ impl PagerReport {
     /// least.
     #[must_use]
     pub fn encode(mut self, bytes_max: usize) -> String {
+        self.unshared.clear();
+
         let json = to_json(&self);
         if json.len() <= bytes_max.min(PLAIN_BYTES_MAX) {
             return json;
@@ -179,8 +243,7 @@ impl PagerReport {
     }
 
     fn has_shared_statements(&self) -> bool {
-        let mut pages = self.pages.iter();
-        pages.any(|(id, page)| page.origin == *id && !page.shown.is_empty())
+        self.shared_pages().any(|(_, page)| !page.shown.is_empty())
     }
 
     /// Keeps who was paged about the `count` alerts of highest rank, and merges that for all others.
@@ -228,6 +291,7 @@ impl From<StoredReport> for PagerReport {
             informed: stored.informed,
             informed_of_others: stored.informed_of_others,
             unreviewed: stored.unreviewed,
+            unshared: stored.unshared,
         }
     }
 }
@@ -258,6 +322,7 @@ impl From<PagerReport> for StoredReport {
             informed: report.informed,
             informed_of_others: report.informed_of_others,
             unreviewed: report.unreviewed,
+            unshared: report.unshared,
             packed: String::new(),
         }
     }

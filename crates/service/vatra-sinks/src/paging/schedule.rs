@@ -85,6 +85,8 @@ pub(super) struct Schedule {
     /// The statements that no page holds, by the ID of their item: the closings that have reported an ending, and what a
     /// shared page has shown of items that have left it. The rate of pages bounds their number.
     unreviewed: BTreeMap<String, Statement>,
+    /// The IDs of the items whose statements the site's state lacked when it was last saved.
+    unshared: BTreeSet<String>,
     /// Who has been paged about each alert, and when. The rate of pages bounds its size.
     informed: BTreeMap<RecordId, Informed>,
     /// The same for all alerts that an inherited report had no room for.
@@ -135,6 +137,7 @@ impl Schedule {
             open_at_successor: BTreeSet::new(),
             pages,
             unreviewed: BTreeMap::new(),
+            unshared: BTreeSet::new(),
             informed: BTreeMap::new(),
             informed_of_others: None,
             closed: Vec::new(),
@@ -149,6 +152,7 @@ impl Schedule {
         schedule.informed = saved.informed;
         schedule.informed_of_others = saved.informed_of_others;
         schedule.unreviewed = saved.unreviewed;
+        schedule.unshared = saved.unshared;
 
         // The reports of version 0.4.0 say only who was paged about each alert.
         for (id, page) in &mut schedule.pages {
@@ -172,13 +176,35 @@ impl Schedule {
 
         let mut pages = self.pages.clone();
         pages.retain(|_, page| !page.is_closed);
-        PagerReport {
+        let mut report = PagerReport {
             pages,
             informed: self.informed.clone(),
             informed_of_others: self.informed_of_others.clone(),
             unreviewed,
             ..PagerReport::default()
+        };
+
+        report.unshared = &report.stated_items() & &self.unshared;
+        report
+    }
+
+    /// Notes which statements the site's report `saved` lacks, and returns whether that has changed.
+    pub(super) fn note_saved(&mut self, saved: &PagerReport) -> bool {
+        let unshared = &self.report().stated_items() - &saved.stated_items();
+        let has_changed = unshared != self.unshared;
+        self.unshared = unshared;
+        has_changed
+    }
+
+    /// Stops opening pages, because another node has taken over and has written `report`.
+    pub(super) fn step_down(&mut self, report: &PagerReport) {
+        // Once this node has closed its pages, it leaves to the successor whatever that knows.
+        if !self.may_open && self.pages.is_empty() {
+            self.unreviewed.retain(|id, _| self.unshared.contains(id));
         }
+
+        self.may_open = false;
+        self.open_at_successor = report.pages.keys().cloned().collect();
     }
 
     /// Keeps the age of the open pages if the wall clock has jumped since the last call, so that a jump escalates none.

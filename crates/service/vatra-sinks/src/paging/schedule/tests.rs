@@ -861,7 +861,7 @@ fn large_report_keeps_its_most_important_pages_in_plain_json() {
 
     let json = schedule.report().encode(1024);
     let report: PagerReport = serde_json::from_str(&json).unwrap();
-    assert!(json.len() <= 1024 && report.has_pages());
+    assert!(json.len() <= 1024 && report.has_work());
 }
 
 #[test]
@@ -874,4 +874,73 @@ fn items_of_a_shared_page_do_not_page_again_after_a_restart() {
     events(&mut schedule, &items[3..], 2, true);
     let mut schedule = after_failover(&schedule);
     assert_eq!(events(&mut schedule, &items[3..], 3, true), [""; 0]);
+}
+
+/// Returns a schedule that has reported the end of more alerts than a report has room for, and the items of these endings.
+fn after_flood_of_endings() -> (Schedule, Vec<AttentionItem>) {
+    let (mut schedule, mut items) = after_storms(64);
+    schedule.pages.retain(|id, page| page.origin == *id);
+    let shown = schedule.report().stated_items();
+    items.retain(|item| !shown.contains(&item_id(item)));
+
+    let now = 1_800_000_900_000;
+    for item in &mut items {
+        let mut statement = Statement::of(item, now).unwrap();
+        statement.end(now);
+        schedule.unreviewed.insert(item_id(item), statement);
+        item.status = AlertStatus::Resolved;
+    }
+
+    (schedule, items)
+}
+
+/// Saves the report of `schedule`, and returns what the site and the node's own file then have.
+fn save(schedule: &mut Schedule) -> (PagerReport, PagerReport) {
+    let site = serde_json::from_str(&schedule.report().encode(24 * 1024)).unwrap();
+    schedule.note_saved(&site);
+
+    let file = json!(schedule.report().unshared_part());
+    (site, serde_json::from_value(file).unwrap())
+}
+
+#[test]
+fn restart_keeps_the_statements_for_which_the_site_has_no_room() {
+    let (mut schedule, items) = after_flood_of_endings();
+    let (mut saved, file) = save(&mut schedule);
+    assert!(saved.unreviewed.len() < items.len());
+
+    saved.add_work(&file);
+    let restarted = Schedule::continuing(MINUTE, saved);
+    assert!(restarted.unreviewed.keys().eq(schedule.unreviewed.keys()));
+    for (id, page) in &schedule.pages {
+        assert!(restarted.pages[id].shown.keys().eq(page.shown.keys()));
+    }
+}
+
+#[test]
+fn each_statement_of_a_flood_is_reviewed_by_one_node_after_a_failover() {
+    let now = WallMs(1_800_001_000_000);
+    let (mut displaced, items) = after_flood_of_endings();
+    displaced.pages.clear();
+    let (site, file) = save(&mut displaced);
+
+    let mut restarted = Schedule::continuing(MINUTE, file);
+    for former in [&mut displaced, &mut restarted] {
+        for _ in 0..2 {
+            former.step_down(&site);
+            former.review_statements(&items, now);
+        }
+        assert!(former.report().has_work() && !former.has_pages());
+
+        // The endings are retracted.
+        let mut successor = Schedule::continuing(MINUTE, site.clone());
+        successor.review_statements(&[], now);
+        former.review_statements(&[], now);
+        assert!(!successor.pages.is_empty());
+        assert_eq!(successor.pages.len() + former.pages.len(), items.len());
+        assert!(former.pages.values().all(|page| page.paged.len() == 1));
+
+        former.pages.clear();
+        assert!(!former.report().has_work());
+    }
 }
