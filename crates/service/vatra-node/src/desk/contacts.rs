@@ -22,7 +22,7 @@ use crate::records::NewContact;
 pub(super) type CachedContact = Arc<OnceLock<Arc<ContactView>>>;
 
 impl Desk {
-    /// Adds a contact to this member's roster. Fails with `Invalid` if a shift names several contacts.
+    /// Adds a contact to this member's roster. Fails with `Invalid` if a shift names several contacts or an absent person.
     pub async fn create_contact(
         &self,
         caller: &Caller,
@@ -60,7 +60,7 @@ impl Desk {
         Ok(written)
     }
 
-    /// Updates fields of a contact. Fails with `Invalid` if a shift names several contacts.
+    /// Updates fields of a contact. Fails with `Invalid` if a shift names several contacts or an absent person.
     pub async fn update_contact(
         &self,
         caller: &Caller,
@@ -107,7 +107,8 @@ impl Desk {
         Ok(())
     }
 
-    /// Replaces each name in `shifts` with the ID of its contact, in the roster that has the contact `holder`.
+    /// Replaces each name in `shifts` with the ID of its contact, in the roster that has the contact `holder`, and checks
+    /// that nobody is absent then.
     async fn resolve_shifts(
         &self,
         caller: &Caller,
@@ -131,7 +132,7 @@ impl Desk {
             }
         }
 
-        Ok(())
+        self.check_presence(caller, shifts).await
     }
 
     /// Returns the contacts of the member that owns the contact `holder`, or else those of this member.

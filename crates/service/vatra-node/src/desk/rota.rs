@@ -3,6 +3,7 @@
 mod absence_notes;
 mod absences;
 mod cuts;
+mod entered;
 mod patterns;
 mod review;
 #[cfg(test)]

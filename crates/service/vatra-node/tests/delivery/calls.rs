@@ -439,6 +439,64 @@ fn imported_shift_ends_where_a_swap_begins() {
 }
 
 #[test]
+fn shift_during_a_known_absence_is_refused_at_every_node() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(2).await;
+        let node = federation.node(0);
+        add_contact(&node, &json!({"name": "Olena", "tlp": "green"})).await;
+        let desk = add_contact(&node, &json!({"name": "Desk", "tlp": "green"})).await;
+        let leave = json!({"name": "Personnel", "tlp": "amber", "audience": ["UA"]});
+        let leave = add_contact(&node, &leave).await;
+
+        // Olena is away from hour 10 to hour 20.
+        let start = WallMs(wall().0 / HOUR_MS * HOUR_MS);
+        let hour = |number: u64| start.plus(number * HOUR_MS);
+        let from = hour(10).to_string()[..19].replace(['-', ':'], "");
+        let text = format!(
+            "BEGIN:VCALENDAR\nBEGIN:VEVENT\nSUMMARY:Olena vacation\nDTSTART:{from}Z\nDURATION:PT10H\nEND:VEVENT\nEND:VCALENDAR\n"
+        );
+        let rota = serde_json::from_value(json!({"text": text})).unwrap();
+        node.desk()
+            .import_rota(&admin(), leave, rota)
+            .await
+            .unwrap();
+        advance(3).await;
+
+        let sibling = federation.node(1);
+        let shifts = |from, to| json!([{"id": "swap", "person": "Olena", "from": hour(from), "to": hour(to)}]);
+        let enter = async |caller: &Caller, from, to| {
+            let fields = json!({"shifts": shifts(from, to)}).to_string();
+            let patch = ContactPatch::from_json(fields.as_bytes()).unwrap();
+            let written = sibling
+                .desk()
+                .update_contact(caller, desk, patch, IfMatch::default());
+            written.await.map_err(|error| format!("{error:?}"))
+        };
+
+        let error = enter(&admin(), 5, 11).await.unwrap_err();
+        assert!(
+            error.contains("shifts[0].person") && error.contains("Personnel"),
+            "{error}"
+        );
+
+        let green = Caller::new("green", Role::Admin, Tlp::Green);
+        let error = enter(&green, 19, 30).await.unwrap_err();
+        assert!(
+            error.contains("is absent") && !error.contains("Personnel"),
+            "{error}"
+        );
+
+        let fields = json!({"name": "Second line", "shifts": shifts(12, 13)}).to_string();
+        let draft = ContactDraft::from_json(fields.as_bytes()).unwrap();
+        let contact = NewContact { draft, nonce: None };
+        assert!(node.desk().create_contact(&admin(), contact).await.is_err());
+
+        enter(&green, 5, 10).await.unwrap();
+        enter(&green, 20, 30).await.unwrap();
+    });
+}
+
+#[test]
 fn member_is_told_who_has_no_number_for_it() {
     in_paused_time(async {
         let federation = Federation::with_members(&["UA", "LT", "PL"], 1).await;
