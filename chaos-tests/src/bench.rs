@@ -6,6 +6,7 @@
 //! A comparison alternates between a baseline, which is another build or NATS, and this build, so that a change in the
 //! load of the host affects both.
 
+mod features;
 mod figure;
 mod heal;
 mod history;
@@ -33,6 +34,7 @@ use anyhow::ensure;
 use clap::ValueEnum;
 
 pub use self::figure::{Figure, Sealing};
+use self::nats::SyncInterval;
 
 use crate::corpus::Corpus;
 use crate::lab::wire::{self, InterfaceCounter};
@@ -64,8 +66,10 @@ pub enum Scenario {
     Search,
     /// TAXII pages of a list with 96,000 former values: CPU and memory.
     OldList,
-    /// A site's report over a year of daily outages among 13 members: CPU.
+    /// A site's report over a year of daily outages among 13 members, and the latency of urgent alerts beside it.
     Outages,
+    /// Imports, feeds, the inbox and other features: CPU, relative to a smaller size or a cheaper interface.
+    Features,
     /// All of the above.
     All,
     /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
@@ -109,7 +113,8 @@ pub struct Options {
     /// Compare with another `vatra` binary, in alternating runs.
     #[arg(long, value_name = "BINARY")]
     base: Option<PathBuf>,
-    /// Compare latency and throughput with NATS JetStream on loopback, in alternating runs. Needs `nats-server`.
+    /// Compare latency and throughput with NATS JetStream on loopback, in alternating runs. The throughput of NATS is
+    /// measured with and without fsync. Needs `nats-server`.
     #[arg(long, conflicts_with = "base")]
     nats: bool,
 }
@@ -125,12 +130,17 @@ impl Options {
         is_selected && (runs_on_nats || !self.nats)
     }
 
-    /// Returns the name of the baseline, or `None` if this is not a comparison.
-    fn baseline_name(&self) -> Option<&'static str> {
+    /// Returns what this build is compared with, each without any samples.
+    fn baselines(&self) -> Vec<(Baseline<'_>, Samples)> {
+        let mut baselines = Vec::from_iter(self.base.as_deref().map(Baseline::Build));
         if self.nats {
-            return Some("NATS");
+            baselines.push(Baseline::Nats(SyncInterval::Always));
         }
-        self.base.is_some().then_some("base")
+        if self.nats && self.includes(Scenario::Throughput) {
+            baselines.push(Baseline::Nats(SyncInterval::Default));
+        }
+
+        Vec::from_iter(baselines.into_iter().map(|it| (it, Samples::new())))
     }
 
     /// Returns the directory in which the stores are created.
@@ -141,6 +151,23 @@ impl Options {
 
 /// Samples of each figure, one per run.
 type Samples = BTreeMap<Figure, Vec<f64>>;
+
+/// What this build is compared with.
+#[derive(Clone, Copy)]
+enum Baseline<'a> {
+    /// Another `vatra` binary.
+    Build(&'a Path),
+    Nats(SyncInterval),
+}
+
+impl Baseline<'_> {
+    fn name(self) -> String {
+        match self {
+            Baseline::Build(_) => "base".to_owned(),
+            Baseline::Nats(interval) => format!("NATS, {interval}"),
+        }
+    }
+}
 
 /// Runs the selected benchmarks, prints a table of results and optionally writes a JSON report.
 pub fn run(options: &Options) -> anyhow::Result<()> {
@@ -200,24 +227,26 @@ fn report_figures(options: &Options) -> anyhow::Result<()> {
         corpus: &Corpus::load()?,
         binary: &current,
     };
-    let mut baseline = Samples::new();
+    let mut baselines = options.baselines();
     let mut values = Samples::new();
     for run in 1..=options.runs {
-        if let Some(name) = options.baseline_name() {
-            println!("run {run} of {}: {name}", options.runs);
-            record(&mut baseline, bench.run_baseline()?);
+        for (baseline, samples) in &mut baselines {
+            println!("run {run} of {}: {}", options.runs, baseline.name());
+            record(samples, bench.run_baseline(*baseline)?);
         }
 
         println!("run {run} of {}: this build", options.runs);
         record(&mut values, bench.run_once()?);
     }
 
-    match options.baseline_name() {
-        Some(name) => report::print_comparison(name, &baseline, &values),
-        None => report::print(&values),
+    if baselines.is_empty() {
+        report::print(&values);
+    }
+    for (baseline, samples) in &baselines {
+        report::print_comparison(&baseline.name(), samples, &values);
     }
     if let Some(path) = &options.json {
-        report::write(path, options, &host, &baseline, &values)?;
+        report::write(path, options, &host, &baselines, &values)?;
         println!("results written to {}", path.display());
     }
     Ok(())
@@ -238,11 +267,11 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Runs the selected benchmarks once on the other build, or else on NATS.
-    fn run_baseline(&self) -> anyhow::Result<Vec<(Figure, f64)>> {
-        match &self.options.base {
-            Some(binary) => Bench { binary, ..*self }.run_once(),
-            None => nats::measure(self),
+    /// Runs the selected benchmarks once on `baseline`.
+    fn run_baseline(&self, baseline: Baseline<'_>) -> anyhow::Result<Vec<(Figure, f64)>> {
+        match baseline {
+            Baseline::Build(binary) => Bench { binary, ..*self }.run_once(),
+            Baseline::Nats(interval) => nats::measure(self, interval),
         }
     }
 
@@ -302,6 +331,11 @@ impl Bench<'_> {
         if self.options.includes(Scenario::Outages) {
             println!("outages: a report over a year of daily outages among 13 members");
             figures.extend(outages::measure(self)?);
+        }
+
+        if self.options.includes(Scenario::Features) {
+            println!("features: CPU time relative to a smaller size or a cheaper interface");
+            figures.extend(features::measure(self)?);
         }
 
         if self.options.includes(Scenario::Heal) {

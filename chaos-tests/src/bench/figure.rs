@@ -154,6 +154,10 @@ pub enum Figure {
     ListMemory,
     /// CPU time of the three nodes of a site for a report over a year of outages.
     OutageReportCpu,
+    /// Median latency from the publication of an urgent alert to a subscriber on another node, beside a year's record.
+    RecordedAlertP50,
+    /// A ratio of two CPU times in the `features` benchmark, with its description.
+    FeatureRatio(&'static str),
 }
 
 /// The variant of the `worked` benchmark to which a figure belongs.
@@ -274,6 +278,10 @@ impl Figure {
             Figure::ListPageCpu => ("old-list", "CPU, later TAXII page", "ms"),
             Figure::ListMemory => ("old-list", "peak memory", "MB"),
             Figure::OutageReportCpu => ("outages", "CPU of three nodes, report over a year", "ms"),
+            Figure::RecordedAlertP50 => {
+                ("outages", "urgent alert, publish -> delivered, p50", "ms")
+            }
+            Figure::FeatureRatio(description) => ("features", description, "x"),
         };
 
         FigureSpec {

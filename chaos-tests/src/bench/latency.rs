@@ -101,7 +101,7 @@ pub(super) struct Arrival {
 }
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let (samples, wire) = publish_and_follow(lab, corpus, PACE)?;
+    let (samples, wire) = publish_and_follow(lab, corpus, PACE, None)?;
     let mut figures = samples.figures();
     figures.extend(wire_figures(
         Figure::SingleWire,
@@ -113,12 +113,21 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
 }
 
 /// Publishes round-robin on all nodes after a warm-up, and measures delivery to one subscriber per node.
+///
+/// `severity` replaces that of every alert in the corpus.
 pub(super) fn publish_and_follow(
     lab: &Lab,
     corpus: &Corpus,
     pace: Pace,
+    severity: Option<&str>,
 ) -> anyhow::Result<(LatencySamples, WireBytes)> {
-    let send = |node: usize, alert: &Value| Ok(lab.client(node).publish(alert)?.id);
+    let send = |node: usize, alert: &Value| {
+        let mut alert = alert.clone();
+        if let Some(severity) = severity {
+            alert["severity"] = severity.into();
+        }
+        Ok(lab.client(node).publish(&alert)?.id)
+    };
     publish(lab.len(), corpus, 0..WARM_UP, pace, send)?;
     lab.wait_alert_count(WARM_UP, DELIVERY_SECONDS_MAX)?;
     let followers: Vec<StreamSubscriber> = lab

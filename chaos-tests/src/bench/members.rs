@@ -25,7 +25,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
 
     let idle =
         (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64() / lab.len() as f64;
-    let (samples, _) = publish_and_follow(lab, corpus, PACE)?;
+    let (samples, _) = publish_and_follow(lab, corpus, PACE, None)?;
     Ok(vec![
         (Figure::MembersP50, quantile(&samples.delivered, 0.5)),
         (Figure::MembersP99, quantile(&samples.delivered, 0.99)),

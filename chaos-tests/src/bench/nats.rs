@@ -2,9 +2,9 @@
 //!
 //! Each site is a leaf node on loopback. It has its own stream, named after it, which the other sites source.
 
-use std::fs;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
+use std::{fmt, fs};
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
@@ -17,29 +17,55 @@ use crate::lab::ports::PortBlock;
 use crate::lab::system::{command, poll_until};
 use crate::lab::{POLL_INTERVAL, text, usage};
 
-/// The only `sync_interval` with which acknowledged messages survive a power failure.
-const SYNC_ALWAYS: &str = "always";
-/// The default `sync_interval`, with which NATS acknowledges without an fsync.
-const SYNC_DEFAULT: &str = "2m";
+/// The `sync_interval` of the servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SyncInterval {
+    /// The only setting with which acknowledged messages survive a power failure, as they do in Vatra.
+    Always,
+    /// The default, with which NATS acknowledges without an fsync.
+    Default,
+}
 
-/// Runs those of the selected benchmarks that NATS supports.
-pub(super) fn measure(bench: &Bench<'_>) -> anyhow::Result<Vec<(Figure, f64)>> {
+impl SyncInterval {
+    fn setting(self) -> &'static str {
+        match self {
+            SyncInterval::Always => "always",
+            SyncInterval::Default => "2m",
+        }
+    }
+}
+
+impl fmt::Display for SyncInterval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let effect = match self {
+            SyncInterval::Always => "with fsync",
+            SyncInterval::Default => "without fsync",
+        };
+        write!(f, "{effect} (sync_interval: {})", self.setting())
+    }
+}
+
+/// Runs those of the selected benchmarks that NATS supports. Latency is compared only at equal durability.
+pub(super) fn measure(
+    bench: &Bench<'_>,
+    interval: SyncInterval,
+) -> anyhow::Result<Vec<(Figure, f64)>> {
     let mut figures = Vec::new();
-    if bench.options.includes(Scenario::Latency) {
-        println!("latency: NATS with an fsync before each acknowledgement");
+    if bench.options.includes(Scenario::Latency) && interval == SyncInterval::Always {
+        println!("latency: NATS {interval}");
         figures.extend(measure_latency(bench)?);
     }
 
     if bench.options.includes(Scenario::Throughput) {
-        println!("throughput: NATS without fsync");
-        figures.extend(measure_throughput(bench)?);
+        println!("throughput: NATS {interval}");
+        figures.extend(measure_throughput(bench, interval)?);
     }
 
     Ok(figures)
 }
 
 fn measure_latency(bench: &Bench<'_>) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let sites = Sites::start(bench, SYNC_ALWAYS)?;
+    let sites = Sites::start(bench, SyncInterval::Always)?;
     let publishers = sites.connect_all()?;
     let subscribers = sites.connect_all()?;
     for (publisher, subscriber) in publishers.iter().zip(&subscribers) {
@@ -80,8 +106,11 @@ fn receive(subscribers: &[Client], count: u64) -> anyhow::Result<Vec<Arrival>> {
     Ok(arrivals)
 }
 
-fn measure_throughput(bench: &Bench<'_>) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let sites = Sites::start(bench, SYNC_DEFAULT)?;
+fn measure_throughput(
+    bench: &Bench<'_>,
+    interval: SyncInterval,
+) -> anyhow::Result<Vec<(Figure, f64)>> {
+    let sites = Sites::start(bench, interval)?;
     let alerts = bench.options.alerts;
     let shares = throughput::shares(alerts, MEMBERS.len() as u64);
 
@@ -141,7 +170,8 @@ struct Sites {
 
 impl Sites {
     /// Starts the servers with the first one as their hub, and creates the streams.
-    fn start(bench: &Bench<'_>, sync_interval: &str) -> anyhow::Result<Sites> {
+    fn start(bench: &Bench<'_>, interval: SyncInterval) -> anyhow::Result<Sites> {
+        let sync_interval = interval.setting();
         let mut sites = Sites {
             servers: Vec::new(),
             ports: PortBlock::claim(MEMBERS.len())?,

@@ -1,5 +1,6 @@
 //! Benchmark reports: a terminal table and a JSON file.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
 use super::host::Host;
-use super::{Options, Samples};
+use super::{Baseline, Options, Samples};
 
 /// Prints a table of all figures.
 pub(super) fn print(values: &Samples) {
@@ -79,7 +80,7 @@ pub(super) fn write(
     path: &Path,
     options: &Options,
     host: &Host,
-    baseline: &Samples,
+    baselines: &[(Baseline<'_>, Samples)],
     values: &Samples,
 ) -> anyhow::Result<()> {
     let figures: Vec<Value> = values
@@ -87,9 +88,13 @@ pub(super) fn write(
         .map(|(figure, runs)| {
             let spec = figure.spec();
             let [low, median, high] = spread(runs);
+            let theirs = baselines
+                .iter()
+                .map(|(it, samples)| (it.name(), samples.get(figure)));
+            let theirs = BTreeMap::from_iter(theirs);
             json!({
                 "scenario": spec.scenario, "figure": spec.description, "unit": spec.unit,
-                "median": median, "min": low, "max": high, "runs": runs, "baseline_runs": baseline.get(figure),
+                "median": median, "min": low, "max": high, "runs": runs, "baseline_runs": theirs,
             })
         })
         .collect();
@@ -98,7 +103,6 @@ pub(super) fn write(
         "alerts": options.alerts,
         "search_alerts": options.search_alerts,
         "runs": options.runs,
-        "baseline": options.baseline_name(),
         "figures": figures,
     });
 

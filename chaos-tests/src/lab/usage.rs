@@ -7,6 +7,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 
+/// The field of `/proc/PID/stat` with the user time of the process. The system time follows.
+const OWN_TIME_FIELD: usize = 14;
+/// The same for the children that it has waited for.
+const CHILDREN_TIME_FIELD: usize = 16;
+
 /// CPU time and memory usage of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -27,12 +32,11 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
         fs::read_to_string(&path).with_context(|| path.clone())
     };
 
-    let ticks_per_second = rustix::param::clock_ticks_per_second();
     let ticks =
-        cpu_ticks(&read("stat")?).context("failed to parse fields 14 and 15 of /proc/PID/stat")?;
+        cpu_ticks(&read("stat")?, OWN_TIME_FIELD).context("failed to parse /proc/PID/stat")?;
     let status = read("status")?;
     Ok(Usage {
-        cpu: Duration::from_millis(ticks * 1_000 / ticks_per_second.max(1)),
+        cpu: duration_of(ticks),
         rss_peak_bytes: named_number(&status, "VmHWM:")
             .context("VmHWM is missing from /proc/PID/status")?
             * 1024,
@@ -45,6 +49,13 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
     })
 }
 
+/// Returns the CPU time of the child processes of this process that have ended.
+pub fn cpu_of_children() -> anyhow::Result<Duration> {
+    let stat = fs::read_to_string("/proc/self/stat")?;
+    let ticks = cpu_ticks(&stat, CHILDREN_TIME_FIELD).context("failed to parse /proc/self/stat")?;
+    Ok(duration_of(ticks))
+}
+
 /// Returns the bytes that process `pid` has sent to the storage layer since it started.
 pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
     let path = format!("/proc/{pid}/io");
@@ -52,10 +63,16 @@ pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
     named_number(&counters, "write_bytes:").context("write_bytes is missing from /proc/PID/io")
 }
 
-/// Returns the sum of user and system time in clock ticks. The command name, in parentheses, may contain spaces.
-fn cpu_ticks(stat: &str) -> Option<u64> {
+fn duration_of(ticks: u64) -> Duration {
+    let ticks_per_second = rustix::param::clock_ticks_per_second();
+    Duration::from_millis(ticks * 1_000 / ticks_per_second.max(1))
+}
+
+/// Returns the sum of the user time in `field` and the system time after it, in clock ticks.
+fn cpu_ticks(stat: &str, field: usize) -> Option<u64> {
+    // The second field is the command name in parentheses, which may contain spaces.
     let after_name = stat.rsplit_once(") ")?.1;
-    let mut fields = after_name.split_ascii_whitespace().skip(11);
+    let mut fields = after_name.split_ascii_whitespace().skip(field - 3);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)
@@ -94,8 +111,9 @@ mod tests {
 
     #[test]
     fn proc_files_are_parsed() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9";
-        assert_eq!(cpu_ticks(stat), Some(200));
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 10 20 20 0 9";
+        assert_eq!(cpu_ticks(stat, OWN_TIME_FIELD), Some(200));
+        assert_eq!(cpu_ticks(stat, CHILDREN_TIME_FIELD), Some(30));
         let status = "Name:\tvatra\nVmHWM:\t   2048 kB\nVmRSS:\t   1024 kB\n";
         assert_eq!(named_number(status, "VmHWM:"), Some(2048));
         assert_eq!(named_number(status, "VmSwap:"), None);
