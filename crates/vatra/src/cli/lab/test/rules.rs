@@ -44,7 +44,7 @@ rules! {
          `data`. A retracted record can return.";
     PARTITION = "streams.md#keep-a-copy-of-the-matching-records",
         "Apply every event in the order of arrival, whatever its `time`. Keep following a site whose nodes are all isolated.";
-    FAILOVER = "clients.md#before-you-start",
+    FAILOVER = "streams.md#resume-after-a-disconnection",
         "Switch to the next node after a connection error, 15 seconds of silence, or a 429 or 5xx response.";
     OLDER_STATES = "streams.md#delivery-guarantees",
         "A node that lags behind can send an older state. The newer one follows, possibly for a change that you have seen. \
