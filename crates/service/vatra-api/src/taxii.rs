@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_api_types::{JsonLimits, Problem};
 use vatra_node::read::Realm;
+use vatra_runtime::clock::wall;
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
 
@@ -311,7 +312,7 @@ async fn serve_collection(
 
             if let Some(poll) = poll
                 && let Some(end) = response.extensions_mut().remove::<PageEnd>()
-                && let Ok(date) = cursors.issue(poll, end).to_string().parse()
+                && let Ok(date) = cursors.issue(poll, end, wall()).to_string().parse()
             {
                 response.headers_mut().insert(DATE_ADDED_LAST, date);
             }

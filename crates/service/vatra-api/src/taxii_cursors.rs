@@ -2,7 +2,7 @@
 //!
 //! Each node dates objects by their arrival, so a sibling's date says nothing about what a client has of this node's
 //! objects. A date has no room for the name of its node, and clients that share a token cannot be told apart. The node
-//! therefore remembers the dates that it has given out, and starts from the beginning for any other.
+//! therefore remembers the dates that it has given out. For any other, it continues where it had served the token by then.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -11,6 +11,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vatra_config::state_file::StateFile;
+use vatra_protocol::WallMs;
 use vatra_schema::view::WallUs;
 
 /// Maximum number of dates that are remembered. A client whose date was forgotten receives its collection again.
@@ -28,12 +29,14 @@ pub(crate) struct PageEnd {
     pub(crate) has_more: bool,
 }
 
-/// The node from which a client has a date.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The origin of a client's date.
+#[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Issuer {
-    Own,
-    Unknown,
+    /// This node, which first sent it at the time `sent_ms`.
+    Own { sent_ms: u64 },
+    /// A sibling, or the client's clock. All pages of its poll continue after the date `resumed_us`.
+    Unknown { resumed_us: u64 },
 }
 
 /// The dates that clients have most recently received or presented, in microseconds.
@@ -47,7 +50,7 @@ pub(crate) struct Cursors {
 struct SavedCursors(Vec<((Poll, u64), Issuer)>);
 
 impl StateFile for SavedCursors {
-    const BYTES_MAX: usize = DATES_MAX * 64;
+    const BYTES_MAX: usize = DATES_MAX * 96;
     const IS_CACHE: bool = true;
 
     fn parse(bytes: &[u8]) -> Option<SavedCursors> {
@@ -98,14 +101,29 @@ impl Cursors {
         }
 
         let mut dates = self.dates.lock();
-        match dates.get_or_insert((poll, presented.0), || Issuer::Unknown) {
-            Issuer::Own => presented,
-            Issuer::Unknown => WallUs(0),
+        match dates.get(&(poll, presented.0)) {
+            Some(Issuer::Own { .. }) => return presented,
+            Some(Issuer::Unknown { resumed_us }) => return WallUs(*resumed_us),
+            None => {}
         }
+
+        // What was sent after that time may have gone to another client of the token, which changed its node first.
+        let mut resumed_us = 0;
+        for ((other, date), issuer) in dates.iter() {
+            if let Issuer::Own { sent_ms } = *issuer
+                && *other == poll
+                && sent_ms < presented.to_ms().0
+            {
+                resumed_us = resumed_us.max(*date).min(presented.0);
+            }
+        }
+
+        dates.put((poll, presented.0), Issuer::Unknown { resumed_us });
+        WallUs(resumed_us)
     }
 
     /// Returns the date that a client receives with a page, and remembers it.
-    pub(crate) fn issue(&self, poll: Poll, end: PageEnd) -> WallUs {
+    pub(crate) fn issue(&self, poll: Poll, end: PageEnd, now: WallMs) -> WallUs {
         let mut dates = self.dates.lock();
         let mut date = end.last.0;
 
@@ -113,23 +131,24 @@ impl Cursors {
         // date. Nothing follows the last page within its millisecond, so a later microsecond is as good a cursor.
         while !end.has_more
             && WallUs(date + 1).to_ms() == end.last.to_ms()
-            && dates.peek(&(poll, date)) == Some(&Issuer::Unknown)
+            && matches!(dates.peek(&(poll, date)), Some(Issuer::Unknown { .. }))
         {
             date += 1;
         }
 
-        dates.put((poll, date), Issuer::Own);
+        if !matches!(dates.get(&(poll, date)), Some(Issuer::Own { .. })) {
+            dates.put((poll, date), Issuer::Own { sent_ms: now.0 });
+        }
         WallUs(date)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use vatra_protocol::WallMs;
-
     use super::*;
 
     const POLL: Poll = Poll(1);
+    const NOW: WallMs = WallMs(1_900_000_000_000);
 
     fn date(ms: u64) -> WallUs {
         WallUs::new(WallMs(ms), 950)
@@ -150,7 +169,7 @@ mod tests {
     fn only_a_date_from_this_node_or_a_chosen_one_is_trusted() {
         let cursors = empty();
         assert_eq!(cursors.resume(POLL, date(50)), WallUs(0));
-        assert_eq!(cursors.issue(POLL, last_page(40)), date(40));
+        assert_eq!(cursors.issue(POLL, last_page(40), NOW), date(40));
         assert_eq!(cursors.resume(POLL, date(40)), date(40));
 
         // Further clients of the token come from the sibling.
@@ -164,11 +183,23 @@ mod tests {
     }
 
     #[test]
+    fn client_that_reads_its_own_clock_receives_its_collection_only_once() {
+        let cursors = empty();
+        assert_eq!(cursors.resume(POLL, date(90)), WallUs(0));
+        cursors.issue(POLL, last_page(40), WallMs(100));
+
+        assert_eq!(cursors.resume(POLL, date(110)), date(40));
+        cursors.issue(POLL, last_page(150), WallMs(200));
+        assert_eq!(cursors.resume(POLL, date(190)), date(40));
+        assert_eq!(cursors.resume(POLL, date(210)), date(150));
+    }
+
+    #[test]
     fn date_of_a_sibling_is_not_given_out_for_the_same_millisecond() {
         let cursors = empty();
         cursors.resume(POLL, date(50));
 
-        let issued = cursors.issue(POLL, last_page(50));
+        let issued = cursors.issue(POLL, last_page(50), NOW);
         assert!(issued > date(50) && issued.to_ms() == WallMs(50));
         assert_eq!(cursors.resume(POLL, issued), issued);
         assert_eq!(cursors.resume(POLL, date(50)), WallUs(0));
@@ -183,13 +214,13 @@ mod tests {
 
         let cursors = Cursors::load(path.clone());
         for ms in first_ms..first_ms + DATES_MAX as u64 {
-            cursors.issue(poll, last_page(ms));
+            cursors.issue(poll, last_page(ms), NOW);
         }
         cursors.resume(poll, date(first_ms));
         cursors.save();
 
         let cursors = Cursors::load(path);
-        cursors.issue(poll, last_page(1));
+        cursors.issue(poll, last_page(1), NOW);
         assert_eq!(cursors.resume(poll, date(first_ms)), date(first_ms));
         assert_eq!(cursors.resume(poll, date(first_ms + 1)), WallUs(0));
     }
