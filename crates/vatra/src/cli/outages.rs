@@ -1,5 +1,6 @@
 //! `vatra outages`: the site's outages and late alerts, as tables, JSON or an HTML page.
 
+mod gaps;
 mod html;
 pub(super) mod rows;
 

@@ -6,6 +6,7 @@ use askama::Template;
 use vatra_api_types::{Availability, OutageReport, OutageScope};
 use vatra_protocol::WallMs;
 
+use super::gaps::unobserved_ms;
 use super::rows::{
     AvailabilityRow, LateRow, OutageRow, cause_of, caveats, late_rows, minutes, outage_rows, span,
 };
@@ -102,6 +103,11 @@ fn summary(report: &OutageReport) -> Vec<Figure> {
             AvailabilityRow::of(site).available,
             "availability of this site",
         ));
+    }
+
+    let unobserved_ms = unobserved_ms(report);
+    if unobserved_ms > 0 {
+        figures.push(figure(span(unobserved_ms), "without a record"));
     }
 
     // The outage of a node either had no effect, or is also one of the site.

@@ -6,6 +6,7 @@ use vatra_api_types::{AlertDirection, Availability, LateAlert, Outage, OutageRep
 use vatra_protocol::WallMs;
 use vatra_protocol::text::duration;
 
+use super::gaps;
 use crate::cli::alert::short_minutes;
 use crate::cli::tlp::labelled;
 
@@ -51,7 +52,7 @@ impl AvailabilityRow {
 
 pub(in crate::cli) fn outages_heading(count: usize) -> String {
     match count {
-        0 => "Outages: none".to_owned(),
+        0 => "Outages: none recorded".to_owned(),
         count => format!("Outages: {count}"),
     }
 }
@@ -139,10 +140,7 @@ pub(in crate::cli) fn caveats(report: &OutageReport) -> Vec<String> {
             report.silent_nodes.join(", ")
         ));
     }
-    if report.complete_since > report.since {
-        let since = minutes(report.complete_since);
-        caveats.push(format!("The record is complete only from {since} UTC."));
-    }
+    caveats.extend(gaps::describe(report));
     if report.truncated {
         caveats
             .push("The oldest rows are omitted. Choose a shorter period to see them.".to_owned());
