@@ -84,7 +84,8 @@ pub enum LinkEvent {
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum DownReason {
     /// No packets were received, not even acknowledgements. The dialer will retry.
-    #[error("no packets received from the peer for {} ms", .silence.as_millis())]
+    // The message explains the whole outage that follows, so `silence` would be read as the length of that outage.
+    #[error("no packets received from the peer")]
     Silent { silence: Duration },
     /// Packets arrive, but the link makes no progress. The dialer will try other routes.
     #[error(
