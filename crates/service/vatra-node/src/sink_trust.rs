@@ -14,6 +14,8 @@
 //!
 //! Sources are protected in the same way, and count as sinks in this module (docs/design/imports.md).
 
+pub(crate) mod approval;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,6 +51,8 @@ const PREDECESSOR_STOLEN: &str = "it was taken over from a node whose key was st
 /// The reason that a site's only node records when it pauses a sink after a rollback.
 pub(crate) const ROLLED_BACK: &str =
     "this node was rolled back, and the sink may have been removed since";
+/// The reason why a sink or source that is known only from a backup needs approval.
+pub(crate) const RESTORED: &str = "it was recovered from a backup, and may have been removed since";
 
 /// The reason why this node does not run a subscription, sink or source that another version has written.
 pub(crate) const UNREADABLE: &str = "this version cannot read its settings or its progress";
@@ -618,7 +622,7 @@ impl SinkAuthority {
         } else if sink.paused.as_deref() == Some(ROLLED_BACK) {
             sink.paused.clone()
         } else if sink.is_unconfirmed {
-            Some("it was recovered from a backup, and may have been removed since".to_owned())
+            Some(RESTORED.to_owned())
         } else {
             None
         };

@@ -10,7 +10,7 @@ use vatra_site::{Deliverer, Subscription};
 use super::SubscriptionAction;
 use super::bookmark::Bookmark;
 use super::connectors::{Connectors, USE_READING_NODE, Update};
-use crate::sink_trust::ConnectorKind;
+use crate::sink_trust::{ConnectorKind, approval};
 
 /// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is
 /// often secret.
@@ -135,10 +135,7 @@ impl Connectors {
                 ServiceErrorKind::Conflict,
                 format!("sink {name} needs approval: {reason}"),
             )
-            .with_remedy(format!(
-                "after a theft, add it again with `vatra sink add --replace`; otherwise run `vatra sink resume {name}` or \
-                 `vatra sink remove {name}`"
-            ))),
+            .with_remedy(approval::sink_remedy(name, reason))),
         }
     }
 

@@ -8,6 +8,7 @@ use vatra_runtime::caller::Caller;
 use vatra_site::{Deliverer, SinkTestError, Site};
 
 use super::Connectors;
+use crate::sink_trust::approval;
 
 /// Time for which a test waits for a pager that is starting, or moving to another node.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
@@ -97,13 +98,34 @@ impl TestRequest<'_> {
         };
 
         let is_pager = opened.config().is_some_and(|it| it.attention.is_some());
-        let is_deliverable =
-            inspection.rank > 0 || matches!(self.site.deliverer(name), Deliverer::Sibling(_));
-        if !is_pager || !is_deliverable {
+        if !is_pager {
+            return Err(not_paging_error(name));
+        }
+
+        // After a key rotation, a sibling may deliver a newer version of a sink that looks revoked here.
+        let deliverer = self.site.deliverer(name);
+        let runs_elsewhere = matches!(deliverer, Deliverer::Outdated | Deliverer::Sibling(_));
+        if let Some(reason) = &inspection.hold
+            && (known.paused.is_some() || !runs_elsewhere)
+        {
+            let remedy = approval::sink_remedy(name, reason);
+            return Err(paused_error(name, reason, remedy));
+        }
+        if let Some(reason) = &known.paused {
+            let remedy = format!("resume it with `vatra sink resume {name}`");
+            return Err(paused_error(name, reason, remedy));
+        }
+
+        if inspection.rank == 0 && !matches!(deliverer, Deliverer::Sibling(_)) {
             return Err(not_paging_error(name));
         }
         Ok(opened.proof_of_access())
     }
+}
+
+fn paused_error(name: &str, reason: &str, remedy: String) -> ServiceError {
+    let detail = format!("pager {name} is paused: {reason}");
+    ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy)
 }
 
 fn not_paging_error(name: &str) -> ServiceError {

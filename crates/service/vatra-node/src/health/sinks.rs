@@ -10,7 +10,7 @@ use vatra_runtime::caller::Caller;
 
 use super::published::is_same;
 use super::{Code, Facts, FindingExt, Findings, finding};
-use crate::sink_trust::UNREADABLE;
+use crate::sink_trust::{UNREADABLE, approval};
 
 /// Time for which the loss of the site's state is a warning, in milliseconds.
 const LOSS_WARNING_MS: u64 = 24 * 3_600_000;
@@ -222,15 +222,17 @@ fn paused_finding(subscription: &NamedSubscription, reason: &str, detail: Detail
                     sink.receiver
                 ),
             };
-            let remedy = format!(
-                "after a theft, add it again with `vatra sink add --replace`, because its path may have changed; if you do not \
-                 recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
-            );
-            resumable_warning(name, Code::SinkNeedsApproval, message, &remedy)
+            let remedy = approval::sink_remedy(name, reason);
+            finding(Warning, Code::SinkNeedsApproval, message, remedy).about(name)
         }
-        _ => {
-            let message = format!("subscription {name} is paused: {reason}");
+        Some(_) => {
+            let message = format!("sink {name} is paused: {reason}");
             resumable_warning(name, Code::Paused, message, "remove it, or resume it with")
+        }
+        None => {
+            let message = format!("subscription {name} is paused: {reason}");
+            let remedy = format!("remove it, or resume it with `vatra subscription resume {name}`");
+            finding(Warning, Code::Paused, message, remedy).about(name)
         }
     }
 }
@@ -262,9 +264,9 @@ fn failing_finding(name: &str, sink: &SinkStatus, detail: Detail) -> Option<Find
     Some(finding(Warning, Code::SinkUndeliverable, message, remedy).about(name))
 }
 
-/// Creates a warning about the subscription `name`, whose remedy ends with the command that resumes it.
+/// Creates a warning about the sink `name`, whose remedy ends with the command that resumes it.
 fn resumable_warning(name: &str, code: Code, message: String, remedy: &str) -> Finding {
-    let remedy = format!("{remedy} `vatra subscription resume {name}`");
+    let remedy = format!("{remedy} `vatra sink resume {name}`");
     finding(Warning, code, message, remedy).about(name)
 }
 

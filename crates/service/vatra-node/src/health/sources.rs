@@ -6,7 +6,7 @@ use vatra_protocol::WallMs;
 use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use super::{Code, Facts, FindingExt, Findings, finding};
-use crate::sink_trust::UNREADABLE;
+use crate::sink_trust::{UNREADABLE, approval};
 
 /// Time for which a feed of public warnings may fail before that is critical, in milliseconds. Public servers often fail
 /// for a few minutes, which must not wake anybody.
@@ -43,10 +43,7 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
             (Some(reason), _) => warn(
                 Code::SourcePaused,
                 format!("source {name}, which imports from {origin}, is paused: {reason}"),
-                format!(
-                    "after a theft, add it again with `vatra source add --replace`; otherwise run \
-                     `vatra source remove {name}`, or approve it with `vatra source run {name} --approve`"
-                ),
+                approval::source_remedy(name, reason),
                 None,
             ),
             (None, Some(failure)) if *stalled => warn(

@@ -1280,6 +1280,33 @@ fn sink_that_does_not_deliver_is_reported_and_critical_if_it_pages() {
 }
 
 #[test]
+fn remedy_of_a_paused_pager_mentions_a_theft_only_after_a_revocation() {
+    use crate::sink_trust::{RESTORED, ROLLED_BACK};
+
+    for (reason, needs_approval, start) in [
+        ("maintenance", false, "remove it, or resume it"),
+        (RESTORED, true, "resume it as an administrator"),
+        (ROLLED_BACK, true, "resume it as an administrator"),
+        ("its token was revoked", true, "after a theft"),
+    ] {
+        let json = serde_json::json!({
+            "name": "desk", "filter": [], "cursor": "", "at": ago(0), "paused": reason,
+            "sink": {
+                "kind": "webhook", "receiver": "a.example", "tlp": "green", "audit": false, "sealed": false,
+                "created_by": {"node": "ua-1", "token": "admin"},
+                "pager": true, "needs_approval": needs_approval, "dead_letters": {},
+            },
+        });
+
+        let mut findings = Findings::default();
+        sinks::check(&[serde_json::from_value(json).unwrap()], &mut findings);
+        let text = format!("{findings:?}");
+        assert!(text.contains(&format!("\"{start}")), "{text}");
+        assert!(text.contains("`vatra sink resume desk`"), "{text}");
+    }
+}
+
+#[test]
 fn findings_name_neither_receiver_nor_reason_of_a_stopped_sink() {
     for (paused, is_undeliverable, is_audit) in [
         (None, false, false),

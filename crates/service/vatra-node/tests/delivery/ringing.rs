@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, FindingCode};
+use vatra_node::delivery::SubscriptionAction;
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
@@ -419,6 +420,25 @@ fn incident_of_a_test_is_resolved_after_a_minute() {
             assert_eq!(desk.gateway.open_incidents(), NONE);
         });
     }
+}
+
+#[test]
+fn paused_pager_is_not_tested_and_the_error_says_how_to_resume_it() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let desk = Desk::start(federation, Service::Ntfy, json!({})).await;
+        let node = desk.federation.node(0);
+        let (subscriptions, caller) = (node.subscriptions(), admin());
+        let name = Kind::Gateway.name();
+        let paused = subscriptions.control(&caller, name.to_owned(), SubscriptionAction::Pause);
+        paused.await.unwrap();
+
+        let error = subscriptions.test_page(&caller, name).await.unwrap_err();
+        let state = format!("pager {name} is paused: ");
+        assert!(error.detail.starts_with(&state), "{error:?}");
+        let remedy = format!("resume it with `vatra sink resume {name}`");
+        assert_eq!(error.remedy, Some(remedy));
+    });
 }
 
 #[test]
