@@ -250,8 +250,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
         let brief = brief(&alert, None);
         let lines = brief_lines(&brief, brief.instruction.as_deref());
         print::note(&format!(
-            "the alert is {} and {}; {}",
-            alert.severity,
+            "the alert is {}; {}",
             alert.status,
             lines.join("; ")
         ));
