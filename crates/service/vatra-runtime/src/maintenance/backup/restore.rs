@@ -49,18 +49,53 @@ pub struct BackupArchive<'a> {
 struct Staging {
     files: PathBuf,
     _lock: File,
+    _parents: CreatedDirs,
 }
 
 impl Staging {
     /// Locks the directory, and removes what an interrupted command has left in it.
     fn new(dir: &Path) -> anyhow::Result<Staging> {
+        let _parents = CreatedDirs::up_to(dir)?;
         let path = dir.join(RESTORE_STAGING_DIR);
         create_private_dir(&path).with_context(|| display_path(&path))?;
         let _lock = lock_files(&path)?;
         let files = path.join("node");
         remove_dir(&files)?;
 
-        Ok(Staging { files, _lock })
+        Ok(Staging {
+            files,
+            _lock,
+            _parents,
+        })
+    }
+}
+
+/// The directories that this command has created, outermost first. Those that are still empty are deleted on drop.
+struct CreatedDirs(Vec<PathBuf>);
+
+impl CreatedDirs {
+    /// Creates `dir` and its parents, as far as they are missing.
+    fn up_to(dir: &Path) -> anyhow::Result<CreatedDirs> {
+        let mut created = CreatedDirs(Vec::new());
+        let mut path = PathBuf::new();
+        for component in dir.components() {
+            path.push(component);
+            if !exists(&path)? {
+                create_private_dir(&path).with_context(|| display_path(&path))?;
+                created.0.push(path.clone());
+            }
+        }
+
+        Ok(created)
+    }
+}
+
+impl Drop for CreatedDirs {
+    fn drop(&mut self) {
+        for dir in self.0.iter().rev() {
+            // This fails once a restore has installed a file.
+            let _ = fs::remove_dir(dir);
+        }
     }
 }
 

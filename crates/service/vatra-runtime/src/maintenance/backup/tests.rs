@@ -1,3 +1,5 @@
+use vatra_config::keys::{Key, KeyKind, Purpose};
+
 use super::*;
 
 /// Creates a directory with the file layout of a store.
@@ -48,6 +50,33 @@ fn find_store_accepts_parent_or_store_directory() {
         find_store(&temp.path().join("store")).unwrap(),
         temp.path().join("store")
     );
+}
+
+#[test]
+fn unusable_backup_leaves_no_new_directory_and_removes_no_old_one() {
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("backup.age");
+    fs::write(&file, "not a backup").unwrap();
+    let root = Key::random(KeyKind::Root, Purpose::Lab).unwrap();
+    let backup = BackupArchive {
+        file: &file,
+        root: Some(&root),
+        identity: None,
+    };
+
+    let existing = temp.path().join("nodes");
+    fs::create_dir(&existing).unwrap();
+    for dir in [existing.join("ua/kyiv-1"), existing.clone()] {
+        let error = restore_archive(&dir, backup, WallMs(0), &mut |_, _| {})
+            .err()
+            .unwrap();
+        assert!(
+            error.to_string().contains("cannot use the backup"),
+            "{error:#}"
+        );
+        assert!(verify_backup(&dir, backup, |_, _| {}).is_err());
+        assert_eq!(fs::read_dir(&existing).unwrap().count(), 0);
+    }
 }
 
 #[test]
