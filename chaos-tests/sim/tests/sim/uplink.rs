@@ -1,5 +1,6 @@
 //! Sites behind a shared satellite uplink: the model, the latency when the busiest links fail, and the cost in bytes.
 
+mod congestion;
 mod sealed;
 mod transfers;
 

@@ -21,7 +21,7 @@ use crate::replica::Replica;
 use crate::writes::Ingress;
 pub(crate) use flash::{RecentFlash, SecondRouteBudget};
 pub use stranded::UNSOLICITED;
-pub(crate) use stranded::{StrandedEntries, StrandedProgress};
+pub(crate) use stranded::{Exchange, StrandedEntries, StrandedLink};
 
 /// Time for which announcements to a peer are batched, in milliseconds. The next two constants apply to metered links
 /// and to urgent entries.
@@ -158,6 +158,7 @@ impl Broadcaster<'_> {
                 continue;
             }
 
+            self.record_push(entry, &targets);
             let lane = lane_of(entry, *ingress);
             let bytes = entry_bytes(entry);
             match pushes.last_mut() {
@@ -187,6 +188,21 @@ impl Broadcaster<'_> {
         }
 
         self.announce_closed_gaps(now, entries, ingress);
+    }
+
+    /// Remembers the `targets` of an entry beyond a gap, so that they do not get it again as a stranded one.
+    fn record_push(&mut self, entry: &CheckedEntry, targets: &[NodeKey]) {
+        let log = entry.header().log;
+        let seq = entry.header().seq.0;
+        if !self.logs.is_beyond_gap(&log, seq) {
+            return;
+        }
+
+        for key in targets {
+            if let Some(peer) = self.peers.get_mut(key) {
+                peer.stranded.record(log, seq, Exchange::Pushed);
+            }
+        }
     }
 
     /// Returns whether `bytes` may join `push`. A frame shows no progress until all of it has arrived, so those on a metered

@@ -7,6 +7,7 @@ use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{CheckedEntry, Class, LogId, NodeKey, SeqRange};
 
+use crate::broadcast::Exchange;
 use crate::fetch::accepted_height;
 use crate::gossip::Cost;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
@@ -234,6 +235,14 @@ impl Replica {
             && peer.path.cost() == Cost::Metered
         {
             peer.requests.record_push(now.mono, entry.header());
+        }
+
+        let seq = entry.header().seq.0;
+        if matches!(outcome, InsertOutcome::New | InsertOutcome::Duplicate)
+            && self.logs.is_beyond_gap(&log, seq)
+            && let Some(peer) = ingress.peer().and_then(|key| self.peers.get_mut(&key))
+        {
+            peer.stranded.record(log, seq, Exchange::Supplied);
         }
 
         if height_before == 0 && self.learn_writer(&log) {

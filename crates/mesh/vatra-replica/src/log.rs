@@ -371,6 +371,13 @@ impl Logs {
         self.logs.get(log).map_or(0, |state| state.durable.height)
     }
 
+    /// Returns whether the entry `seq` of `log` is stored, but an earlier one is missing.
+    pub(crate) fn is_beyond_gap(&self, log: &LogId, seq: u64) -> bool {
+        self.logs
+            .get(log)
+            .is_some_and(|state| state.ahead.contains_key(&seq))
+    }
+
     pub(crate) fn durable_heights(&self) -> impl Iterator<Item = (LogId, u64)> {
         self.logs
             .iter()

@@ -63,7 +63,7 @@ fn log_bytes(log: &LogState) -> usize {
 }
 
 fn peer_bytes(peer: &Peer) -> usize {
-    let named = peer.heights.len() + peer.stranded_progress.len() + peer.outgoing.len();
+    let named = peer.heights.len() + peer.stranded.len() + peer.outgoing.len();
     named * HEIGHT_BYTES + peer.requests.iter().len() * ITEM_BYTES
 }
 

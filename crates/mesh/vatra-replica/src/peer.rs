@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_protocol::wire::{Hello, Message, Want};
 use vatra_protocol::{LogId, MonoMs, NodeKey};
 
-use crate::broadcast::StrandedProgress;
+use crate::broadcast::StrandedLink;
 use crate::fetch::Claims;
 use crate::gossip::{Cost, OptionalLink};
 use crate::input::{Effect, Now};
@@ -49,8 +49,7 @@ pub(crate) struct Peer {
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
     pub(crate) outgoing: Outgoing,
-    /// How far the stranded entries of each log have been sent on this link.
-    pub(crate) stranded_progress: BTreeMap<LogId, StrandedProgress>,
+    pub(crate) stranded: StrandedLink,
     /// The peer's hello, kept until the newer charter that it names arrives and possibly admits the peer.
     pending_hello: Option<Box<Hello>>,
     /// The state hash of the last charter sent to the peer, and the number of mismatches seen since.
@@ -75,7 +74,7 @@ impl Peer {
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),
             outgoing: Outgoing::default(),
-            stranded_progress: BTreeMap::new(),
+            stranded: StrandedLink::default(),
             pending_hello: None,
             charter_sent: None,
             partial_charter: Default::default(),

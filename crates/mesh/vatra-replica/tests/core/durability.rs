@@ -339,8 +339,8 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
 
     assert_eq!(
         unsolicited(&effects),
-        [(3, 10), (3, 10)],
-        "each peer gets the stranded entries"
+        [(3, 10)],
+        "the peer that did not supply them gets the stranded entries"
     );
 }
 
@@ -365,8 +365,9 @@ fn stranded_entries_are_sent_once_in_batches() {
         "each entry is sent once per link"
     );
 
-    let later = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 101)]);
-    node.act([later]);
+    node.greet(1, &Frontier::default());
+    let later = writer.sent(&node, 1, Some(UNSOLICITED), &[(log, 101)]);
+    node.act([later, Input::LinkDown { peer: key(1) }]);
     assert_eq!(
         unsolicited(&node.run_for(60_000)),
         [(101, 102)],
@@ -392,9 +393,34 @@ fn slow_catch_up_is_not_mistaken_for_a_permanent_gap() {
 
     let is_for_peer_1 =
         |effect: &Effect| matches!(effect, Effect::Serve { peer, .. } if *peer == key(1));
+    node.greet(3, &Frontier::default());
     let effects = node.run_for(30_000);
-    assert_eq!(unsolicited(&effects), [(9, 10)]);
+    assert_eq!(unsolicited(&effects), [(9, 10)], "only peer 3 lacks it");
     assert!(!effects.iter().any(is_for_peer_1));
+}
+
+#[test]
+fn stranded_entries_skip_their_supplier_and_repeat_pushes_late() {
+    let mut writer = Node::new(9);
+    writer.publish(Class::Routine, 5);
+    writer.publish(Class::Flash, 1);
+    let log = writer.replica.own_log();
+    let mut node = Node::new(0);
+    node.greet(1, &Frontier::default());
+    node.greet(2, &Frontier::default());
+
+    let first = writer.sent(&node, 1, None, &[(log, 2), (log, 4)]);
+    let second = writer.sent(&node, 2, None, &[(log, 3)]);
+    node.act([first, second]);
+    let mut ranges = unsolicited(&node.run_for(25_000));
+    ranges.sort_unstable();
+    assert_eq!(ranges, [(2, 3), (3, 4), (4, 5)]);
+
+    let flash = writer.sent(&node, 1, None, &[(log, 6)]);
+    let effects = node.act([flash]);
+    assert!(effects.iter().any(|it| matches!(it, Effect::Push { .. })));
+    assert_eq!(unsolicited(&node.run_for(25_000)), []);
+    assert_eq!(unsolicited(&node.run_for(600_000)), [(6, 7)]);
 }
 
 #[test]

@@ -384,8 +384,8 @@ fn late_stranded_entries_are_sent_without_the_earlier_ones() {
     deliver(&mut node, 200, 500);
     assert_eq!(
         sent(&node.run_for(60_000)),
-        3 * 300,
-        "each peer gets each entry once"
+        2 * 300,
+        "each peer but the supplier gets each entry once"
     );
 
     let mut resent = 0;
@@ -393,7 +393,7 @@ fn late_stranded_entries_are_sent_without_the_earlier_ones() {
         deliver(&mut node, 199 - number, 200 - number);
         resent += sent(&node.run_for(20_000));
     }
-    assert_eq!(resent, 3 * 60, "each peer gets only the late entries");
+    assert_eq!(resent, 2 * 60, "they get only the late entries");
 }
 
 /// An honest peer may relay a third party's entries that this node rejects. It must not be penalised for that.
