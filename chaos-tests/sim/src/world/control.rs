@@ -289,6 +289,18 @@ impl World {
         checks::l2_convergence::all_converged(self)
     }
 
+    /// Runs until every running honest node has had its turns to announce the keys of standing audiences, which would
+    /// disturb a measurement of idle traffic. Returns `false` if some node has not settled within an hour.
+    pub fn await_standing_keys(&mut self) -> bool {
+        let has_announced = |world: &World| {
+            let honest = (0..world.nodes.len()).filter(|node| world.is_honest(*node));
+            let mut cores = honest.filter_map(|node| world.nodes[node].core.as_ref());
+            cores.all(|core| core.has_announced_standing_keys())
+        };
+
+        self.run_until(3_600_000, has_announced).is_some()
+    }
+
     /// Runs until all running honest nodes converge, checks every invariant, and returns the elapsed milliseconds.
     ///
     /// # Panics

@@ -244,7 +244,7 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
 }
 
 /// Publishes an alert from node 0 to `readers`, checks that they can read it, and returns whether it needed a new key.
-fn needs_new_key(world: &mut World, readers: &[usize]) -> bool {
+pub(crate) fn needs_new_key(world: &mut World, readers: &[usize]) -> bool {
     let announcements = |world: &World| {
         let entries = world.nodes[0].disk.durable().all();
         let headers = entries.iter().map(|entry| entry.header());
@@ -265,7 +265,7 @@ fn needs_new_key(world: &mut World, readers: &[usize]) -> bool {
 }
 
 /// Replaces the sealing keys of the running node 0, and the members that it holds.
-fn reload(world: &mut World, keys: Vec<[u8; 32]>, held: &[usize]) {
+pub(crate) fn reload(world: &mut World, keys: Vec<[u8; 32]>, held: &[usize]) {
     world.nodes[0].site.sealing = keys;
     let sealing = SealingConfig {
         keys: world.nodes[0].site.sealing_keys(),

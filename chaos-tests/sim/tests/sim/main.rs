@@ -26,6 +26,7 @@ mod quota;
 mod receipts;
 mod recovery;
 mod sealing;
+mod standing_keys;
 mod text;
 mod thin;
 mod trust;

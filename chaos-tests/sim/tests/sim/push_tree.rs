@@ -226,7 +226,8 @@ fn idle_metered_link_carries_almost_no_traffic() {
                 ..Setup::new(seed, nodes)
             };
             let mut world = World::new(setup);
-            world.run_for(120_000);
+            assert!(world.await_standing_keys());
+            world.run_for(240_000);
             let bytes = world.tally.frame_bytes;
             world.run_for(3_600_000);
 

@@ -242,6 +242,8 @@ fn flood_of_flash_alerts_is_confirmed_by_few_pulses() {
     let (_, place) = publish(&mut world, "extreme", false);
     assert_confirmed(&mut world, 0, &[place], 2 * HOP_MS);
 
+    assert!(world.await_standing_keys());
+
     // The pulses repeat the last change for 90 s. After that, a link carries one in each direction for each batch.
     world.run_for(3 * BATCH_MS);
     let idle = count_pulses(&mut world, |world| world.run_for(10 * BATCH_MS));

@@ -95,6 +95,8 @@ fn idle_traffic(world: &mut World) -> Vec<u64> {
         )
     };
 
+    assert!(world.await_standing_keys());
+
     // Let recently changed heights drop out of pulses and beacons.
     world.run_for(220_000);
     let before = totals(world);

@@ -88,7 +88,8 @@ pub enum Input {
         /// The readers to seal the changes for, or `None` to publish them unencrypted to the whole federation.
         readers: Option<Arc<Readers>>,
         class: Class,
-        /// The encoded changes. The publication is rejected if any of them exceeds the change size limit.
+        /// The encoded changes. The publication is rejected if any of them exceeds the change size limit. Without
+        /// changes, it only announces the key for `readers`, if they have none.
         changes: Vec<Vec<u8>>,
     },
     /// The batch from [`Effect::Persist`] is durable.

@@ -161,7 +161,8 @@ impl Replica {
             return effects.push(Effect::PublishRejected { token });
         }
 
-        if changes.is_empty() {
+        let lacks_key = readers.as_ref().is_some_and(|it| !self.has_content_key(it));
+        if changes.is_empty() && !lacks_key {
             return effects.push(Effect::Published {
                 token,
                 log: self.own_log(),
@@ -193,7 +194,7 @@ impl Replica {
     #[must_use]
     pub fn publication_bytes(&self, changes: &[Vec<u8>], readers: Option<&Readers>) -> u64 {
         let is_new = |readers: &&Readers| {
-            self.identity.sealer.key_for(readers).is_none()
+            !self.has_content_key(readers)
                 && !self
                     .writes
                     .outbox
@@ -223,6 +224,12 @@ impl Replica {
             .sum()
     }
 
+    /// Returns whether this node has announced a key for exactly these `readers` in its current log.
+    #[must_use]
+    pub fn has_content_key(&self, readers: &Readers) -> bool {
+        self.identity.sealer.key_for(readers).is_some()
+    }
+
     /// Resumes the use of a content key after a restart, so that its readers need no new announcement.
     ///
     /// The announcement of `key` must be durable. A key of any log but the current one is ignored.
@@ -237,14 +244,14 @@ impl Replica {
         self.identity.sealer.workers = workers;
     }
 
-    /// Returns the number of local changes that are waiting to be signed.
+    /// Returns the number of local changes that are waiting to be signed. A key without changes counts as one.
     #[must_use]
     pub fn unsigned_count(&self) -> usize {
         self.writes
             .outbox
             .waiting
             .iter()
-            .map(|waiting| waiting.changes.len())
+            .map(|waiting| waiting.changes.len().max(1))
             .sum()
     }
 

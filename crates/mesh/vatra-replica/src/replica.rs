@@ -454,6 +454,11 @@ impl Replica {
         self.identity.latest_hlc()
     }
 
+    /// Returns a number below `bound` that other nodes cannot predict, or 0 if `bound` is 0.
+    pub fn random_below(&mut self, bound: u64) -> u64 {
+        self.identity.random_below(bound)
+    }
+
     /// Returns the ID of this node's current log.
     #[must_use]
     pub fn own_log(&self) -> LogId {

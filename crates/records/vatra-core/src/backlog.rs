@@ -1,8 +1,8 @@
 //! Background work that runs between rounds.
 //!
 //! The backlog covers erasure and pruning, retries of entries that another software version suppressed, pending
-//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries, and expiry
-//! events.
+//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries, expiry
+//! events, and the keys of standing audiences.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use crate::erasure::ErasureState;
 use crate::follow_up::FollowUps;
 use crate::pruning::Pruning;
 use crate::recovery::RecoveryState;
+use crate::standing_keys::StandingKeys;
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
 
 /// Delay before the backlog is retried after a step has failed.
@@ -43,6 +44,7 @@ pub(crate) struct Backlog {
     pub(crate) quarantine: Option<Quarantine>,
     pub(crate) follow_ups: FollowUps,
     pub(crate) recovery: RecoveryState,
+    pub(crate) standing_keys: StandingKeys,
 }
 
 impl Default for Backlog {
@@ -59,6 +61,7 @@ impl Default for Backlog {
             quarantine: None,
             follow_ups: FollowUps::default(),
             recovery: RecoveryState::default(),
+            standing_keys: StandingKeys::default(),
         }
     }
 }
@@ -94,6 +97,10 @@ impl NodeCore {
             }),
             ("emit expiry events", NodeCore::emit_expiry_events),
             ("compare with other nodes", NodeCore::compare_with_peers),
+            ("announce standing keys", |core, now| {
+                core.announce_standing_keys(now);
+                Ok(())
+            }),
         ];
 
         self.backlog.retry_at = None;

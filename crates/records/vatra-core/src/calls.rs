@@ -600,7 +600,7 @@ impl NodeCore {
     }
 
     /// Checks that the store is writable and that the charter lets this node write.
-    fn check_may_write(&self) -> Result<(), LocalError> {
+    pub(crate) fn check_may_write(&self) -> Result<(), LocalError> {
         if let Health::ReadOnly { reason, .. } = self.disk.store_health() {
             return Err(LocalError::read_only(reason));
         }

@@ -13,6 +13,7 @@
 //! - [`boot`] starts a core, and opens a new incarnation if the store may have been rolled back.
 //! - [`local`] defines the operations of local clients, and their results.
 //! - [`serve`] reads the response to a peer's catch-up request from the store. It may run on another thread.
+//! - [`standing_keys`] announces the keys for `@all` and the charter's groups in advance.
 //! - [`quarantine`] applies the site's quarantine rules.
 //! - [`rebuild`] derives a new store from the entries of the present one and of a backup.
 //! - [`recovery`] tracks what such a store may lack, and [`cutoff`] lists what it has of a log.
@@ -80,6 +81,7 @@ mod reemit;
 mod retained;
 mod sealing;
 pub mod serve;
+pub mod standing_keys;
 mod stream_point;
 mod tombstones;
 mod upsert;

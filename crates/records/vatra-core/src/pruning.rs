@@ -37,7 +37,8 @@ const STEP_CHANGES: usize = 32;
 /// Number of stream rows that one step examines.
 const STEP_ROWS: usize = 2_048;
 /// Maximum number of key announcements in this node's log that are older than the retention period. Above this, it
-/// starts a new incarnation, because announcements are removed only with their whole log.
+/// starts a new incarnation, because announcements are removed only with their whole log. Those that the new log would
+/// repeat for the standing audiences do not count.
 const OLD_KEYS_MAX: usize = 4;
 /// Maximum number of tombstones that one scan writes.
 const SCAN_TOMBSTONES_MAX: usize = 16_384;
@@ -349,7 +350,7 @@ impl NodeCore {
             .old_keys
             .get(&self.replica.own_log())
             .map_or(0, Vec::len);
-        if old_keys > OLD_KEYS_MAX {
+        if old_keys > OLD_KEYS_MAX && old_keys > OLD_KEYS_MAX + self.standing_key_count() {
             self.replica
                 .abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
         }

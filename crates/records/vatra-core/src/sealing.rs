@@ -35,7 +35,7 @@ pub(crate) struct ReadersCache {
 type CharterKeys = Vec<Option<[u8; 32]>>;
 
 impl ReadersCache {
-    fn get(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
+    pub(crate) fn get(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
         let keys: CharterKeys = audience
             .members()
             .iter()
@@ -78,6 +78,10 @@ impl NodeCore {
         &mut self,
         sealing: SealingConfig,
     ) -> Result<bool, ProjectionError> {
+        if sealing.hold != self.calls.readers.hold || sealing.keys != *self.projector.keys() {
+            self.backlog.standing_keys.restart();
+        }
+
         self.calls.readers = ReadersCache {
             hold: sealing.hold,
             cache: BTreeMap::new(),

@@ -1,6 +1,7 @@
 //! The last phase of a run: measures the traffic of the healed, converged mesh under a light load (R4).
 
 use serde::{Deserialize, Serialize};
+use vatra_core::standing_keys;
 
 use crate::checks::r4_traffic::{self, Amplification};
 use crate::scenario::simulated::phases::Convergence;
@@ -28,6 +29,8 @@ const SETTLE_MS_MIN: u64 = 30_000;
 const METERED_DRAIN_MS: u64 = 60_000;
 /// Duration of the idle measurement: four beacon intervals of a metered link.
 const IDLE_MS: u64 = 120_000;
+/// Upper estimate of the duration of both measurements.
+const MEASUREMENT_MS: u64 = 300_000;
 
 /// The traffic of a healthy mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -84,14 +87,20 @@ impl Simulation {
         } else {
             QUIESCENCE_WAIT_MS_MAX
         };
-        if !self.await_quiescence(
-            if is_metered {
-                QUIESCENCE_METERED_MS
-            } else {
-                QUIESCENCE_MS
-            },
-            wait_ms,
-        ) {
+        let quiet_ms = if is_metered {
+            QUIESCENCE_METERED_MS
+        } else {
+            QUIESCENCE_MS
+        };
+        let mut is_quiescent = self.await_quiescence(quiet_ms, wait_ms);
+
+        // A long run reaches the time at which nodes announce keys in advance. They do that once, so it is not idle traffic.
+        if is_quiescent && self.world.now_ms() + MEASUREMENT_MS > standing_keys::SETTLE_MS {
+            self.world.await_standing_keys();
+            is_quiescent = self.await_quiescence(quiet_ms, wait_ms);
+        }
+
+        if !is_quiescent {
             self.world.violation(format!(
                 "entries are still being sent {} s after convergence (R4)",
                 wait_ms / 1_000

@@ -2,11 +2,14 @@
 //!
 //! The baselines were measured with nodes that request every key at once, as version 0.3.0 does.
 
+use vatra_core::SealingConfig;
 use vatra_core::local::LocalOp;
 use vatra_protocol::RecordId;
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::enums::Severity;
 use vatra_schema::view::{AlertView, View};
+
+use vatra_sim::signatures::Fidelity;
 
 use super::*;
 use crate::operations::patch_op;
@@ -24,6 +27,12 @@ pub(super) struct Round {
     outbound_ms: u64,
     /// That of the slowest acknowledgement to the site.
     inbound_ms: u64,
+}
+
+impl Round {
+    fn slowest_ms(&self) -> u64 {
+        self.alert_ms.max(self.outbound_ms).max(self.inbound_ms)
+    }
 }
 
 fn alert_at(world: &World, node: usize, record: RecordId) -> Option<Box<AlertView>> {
@@ -44,12 +53,35 @@ impl Mesh {
 
     /// Publishes a sealed alert at `owner`, which the other members acknowledge one after another, the site first.
     pub(super) fn acknowledged_alert(&mut self, owner: usize) -> Round {
+        let mut draft = self.draft(SHORT_FLASH);
+        let record = self.publish_sealed(owner, &mut draft);
+        self.acknowledge_in_turn(owner, record)
+    }
+
+    /// Returns the slowest latency of an alert that all members acknowledge, and its bytes on the uplink.
+    fn cost_of_incident(&mut self, is_sealed: bool) -> (u64, u64) {
+        let owner = self.far[0];
+        self.is_sealed = is_sealed;
+
+        // Beacons and pulses about earlier entries must not count.
+        self.world.run_for(200_000);
+        let mut round = Round::default();
+        let bytes = self.traffic(10_000, |mesh| {
+            let draft = mesh.draft(SHORT_FLASH);
+            let op = mesh.world.create_op(owner, &draft);
+            let record = call(&mut mesh.world, owner, op);
+            round = mesh.acknowledge_in_turn(owner, record);
+        });
+
+        println!("sealed {is_sealed}: {round:?}, {bytes:?}");
+        (round.slowest_ms(), bytes.sent + bytes.received)
+    }
+
+    fn acknowledge_in_turn(&mut self, owner: usize, record: RecordId) -> Round {
         let site = self.site[0];
         let ground = self.far[0];
         let witness_of = |node| if node == site { ground } else { site };
 
-        let mut draft = self.draft(SHORT_FLASH);
-        let record = self.publish_sealed(owner, &mut draft);
         let start_ms = self.world.now_ms();
 
         let mut desks = [&[site], &self.far[..]].concat();
@@ -141,9 +173,8 @@ fn keys_of_thirteen_members_cross_only_the_listed_links() {
             mesh.world.assert_invariants();
 
             let copies = (bytes.sent + bytes.received) as f64 / (13 * KEY_BYTES) as f64;
-            let slowest_ms = round.alert_ms.max(round.outbound_ms).max(round.inbound_ms);
             assert!(
-                copies <= copies_max && slowest_ms <= latency_ms_max,
+                copies <= copies_max && round.slowest_ms() <= latency_ms_max,
                 "{site_size} nodes, owner {owner}: {copies:.2} copies, {round:?}"
             );
         }
@@ -238,4 +269,64 @@ fn raised_alert_and_both_keys_overtake_a_backlog() {
     // The backlog takes 40 s.
     let elapsed_ms = mesh.time_until_extreme(record);
     assert!(elapsed_ms <= 10_000, "{elapsed_ms} ms");
+}
+
+/// Starts a mesh with one node on a satellite. Signatures are fast, but frames are really compressed.
+fn satellite_mesh(members: usize) -> Mesh {
+    let mut mesh = Mesh::new(members - 1, &[1]);
+    mesh.world.setup.fidelity = Fidelity::Real;
+    mesh
+}
+
+/// Returns a [`satellite_mesh`] in which the keys for `@all` have reached every node.
+fn settled_mesh(members: usize) -> Mesh {
+    let mut mesh = satellite_mesh(members);
+    let bytes = mesh.traffic(0, |mesh| assert!(mesh.world.await_standing_keys()));
+
+    let seconds = mesh.world.now_ms() / 1_000;
+    println!("{members} members have settled after {seconds} s and {bytes:?}");
+    mesh
+}
+
+#[test]
+fn first_sealed_alert_of_settled_federation_costs_about_as_much_as_an_open_one() {
+    let mut mesh = settled_mesh(13);
+    let (sealed_ms, sealed_bytes) = mesh.cost_of_incident(true);
+    let (open_ms, open_bytes) = mesh.cost_of_incident(false);
+    assert!(sealed_ms <= 2 * open_ms && sealed_bytes <= 2 * open_bytes);
+
+    // The checks must verify signatures with the scheme that the nodes started with.
+    mesh.world.setup.fidelity = Fidelity::Fast;
+    mesh.world.assert_invariants();
+
+    let (large_ms, large_bytes) = settled_mesh(27).cost_of_incident(true);
+    assert!(large_ms <= 3 * sealed_ms && large_bytes <= 3 * sealed_bytes);
+}
+
+#[test]
+fn standing_keys_add_less_than_a_tenth_to_idle_traffic() {
+    let [without, with] = [false, true].map(|can_seal| {
+        let mut mesh = satellite_mesh(13);
+        for node in mesh.recipients() {
+            mesh.publish(node, ROUTINE);
+            if !can_seal {
+                let core = mesh.world.nodes[node]
+                    .core
+                    .as_mut()
+                    .expect("the node is running");
+                core.set_sealing(SealingConfig::default())
+                    .expect("the store is readable");
+            }
+        }
+        assert!(mesh.world.await_standing_keys());
+        assert_eq!(mesh.keys_of(0).len(), usize::from(can_seal));
+
+        // The window is the longest period of beacons.
+        mesh.world.run_for(240_000);
+        let bytes = mesh.traffic(1_200_000, |_| {});
+        bytes.sent + bytes.received
+    });
+
+    println!("{with} idle bytes with keys, {without} without");
+    assert!(with * 10 < without * 11);
 }
