@@ -107,11 +107,29 @@ impl Replica {
             return;
         };
 
+        self.record_supplied(peer, &entries);
+
         // Dependencies are requested only now, because the same frame may have contained them.
         self.fetch_dependencies(now, peer, &entries, effects);
 
         if let Some(request) = request {
             self.record_response_frame(now, peer, request, &entries, size, &tally);
+        }
+    }
+
+    /// Remembers which entries beyond gaps a peer has just sent, so that they are not returned to it as stranded ones.
+    ///
+    /// Held statements must not count: they may be from an earlier link, and the peer may have lost its store since.
+    fn record_supplied(&mut self, peer: NodeKey, entries: &[Arc<CheckedEntry>]) {
+        let Some(peer) = self.peers.get_mut(&peer) else {
+            return;
+        };
+
+        for header in entries.iter().map(|entry| entry.header()) {
+            let seq = header.seq.0;
+            if self.logs.is_beyond_gap(&header.log, seq) {
+                peer.stranded.record(header.log, seq, Exchange::Supplied);
+            }
         }
     }
 
@@ -235,14 +253,6 @@ impl Replica {
             && peer.path.cost() == Cost::Metered
         {
             peer.requests.record_push(now.mono, entry.header());
-        }
-
-        let seq = entry.header().seq.0;
-        if matches!(outcome, InsertOutcome::New | InsertOutcome::Duplicate)
-            && self.logs.is_beyond_gap(&log, seq)
-            && let Some(peer) = ingress.peer().and_then(|key| self.peers.get_mut(&key))
-        {
-            peer.stranded.record(log, seq, Exchange::Supplied);
         }
 
         if height_before == 0 && self.learn_writer(&log) {
