@@ -107,6 +107,18 @@ test('a report says what it lacks', () => {
   assert.match(unsaved, /cannot be saved at kyiv-3/);
 });
 
+test('time that no node has observed is named', () => {
+  const unknown = [
+    { from: at('01:00'), until: at('01:02') },
+    { from: at('03:00'), until: at('03:10') },
+  ];
+  const caveats = scope =>
+    caveatsOf({ ...report, availability: [{ scope, unknown }] });
+
+  assert.deepEqual(caveats('member'), []);
+  assert.match(caveats('site')[0], /lacks 12 min.*03:00 UTC to .*03:10 UTC/);
+});
+
 test('a member that was cut off before a restart is not called never seen', () => {
   const lt = { member: 'LT', reachability: 'unreachable', since: null };
   state.me = { member: 'UA' };

@@ -142,10 +142,36 @@ export function lateRows(report) {
 }
 
 /**
+ * Returns a sentence about the time that no node of the site has observed, or `false` if there is none.
+ * @param {Api<'Availability'>[]} availability
+ */
+function describeGaps(availability) {
+  const site = availability.find(row => row.scope === 'site');
+  const gaps = (site?.unknown ?? [])
+    .map(({ from, until }) => ({
+      from,
+      until,
+      lengthMs: Date.parse(until) - Date.parse(from),
+    }))
+    // A shorter period is a difference between clocks, and hides no outage.
+    .filter(gap => gap.lengthMs >= 1000);
+
+  const [longest] = gaps.toSorted((a, b) => b.lengthMs - a.lengthMs);
+  if (!longest) return false;
+
+  return t('outages.gaps', {
+    total: formatSpan(gaps.reduce((sum, gap) => sum + gap.lengthMs, 0)),
+    from: formatTime(longest.from),
+    until: formatTime(longest.until),
+  });
+}
+
+/**
  * Returns a sentence for each thing that the report lacks.
  * @param {Api<'OutageReport'>} report
  */
 export const caveatsOf = ({
+  availability,
   silent_nodes,
   unsaved_nodes,
   complete_since,
@@ -157,6 +183,7 @@ export const caveatsOf = ({
       t('outages.silent', { nodes: formatList(silent_nodes) }),
     complete_since > since &&
       t('outages.completeSince', { time: formatTime(complete_since) }),
+    describeGaps(availability),
     truncated && t('outages.truncated'),
     unsaved_nodes.length > 0 &&
       t('outages.unsaved', { nodes: formatList(unsaved_nodes) }),
