@@ -165,6 +165,8 @@ struct TestHost {
     is_revoked: AtomicBool,
     /// Whether each attempt has succeeded, according to the sink.
     outcomes: Mutex<Vec<bool>>,
+    /// The records that the sink has announced before sending them.
+    disclosed: Mutex<Vec<RecordId>>,
     /// The replay for one repair.
     replay: Mutex<Option<Subscription>>,
 }
@@ -174,7 +176,8 @@ impl SinkHost for TestHost {
         !self.is_revoked.load(Ordering::Relaxed)
     }
 
-    fn on_sent(&self, _: RecordId, _: Tlp) -> Option<crate::AuditFuture> {
+    fn on_sent(&self, record: RecordId, _: Tlp) -> Option<crate::AuditFuture> {
+        self.disclosed.lock().push(record);
         None
     }
 

@@ -79,7 +79,7 @@ impl Run<'_> {
             return Ok(());
         }
 
-        self.disclose(&batch);
+        self.disclose(&batch).await;
         if self.attempt(&mut batch).await?.is_some() {
             self.subscription.rewind(start);
             self.singles_left = batch.len();

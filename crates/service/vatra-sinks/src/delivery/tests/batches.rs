@@ -69,6 +69,16 @@ async fn backlog_is_sent_in_bounded_batches_and_in_order() {
 }
 
 #[tokio::test]
+async fn every_record_of_a_batch_is_audited() {
+    let (mut delivery, requests) = start(4, Report::default(), |_, _| false);
+    delivery.wait_for(|it| it.position == Position(4)).await;
+
+    assert_eq!(numbers(&requests)[1], [2, 3, 4]);
+    let disclosed = delivery.host.disclosed.lock().clone();
+    assert_eq!(disclosed, [1, 2, 3, 4].map(record));
+}
+
+#[tokio::test]
 async fn refused_batch_blames_only_its_invalid_event() {
     let (mut delivery, requests) = start(5, Report::default(), |batch, _| batch.contains(&3));
     let progress = delivery.wait_for(|it| it.position == Position(5)).await;
