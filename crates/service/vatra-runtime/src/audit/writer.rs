@@ -101,18 +101,20 @@ impl State {
 #[must_use]
 pub struct PendingLines {
     batch: u64,
+    /// Fixed in advance, so that the timeouts do not add up when a sink awaits the lines of several messages in turn.
+    deadline: tokio::time::Instant,
     durable_batches: watch::Receiver<u64>,
     writer: Thread,
 }
 
 impl PendingLines {
-    /// Waits until the lines are durable, or for at most half a second.
+    /// Waits until the lines are durable, or until half a second after this value was created.
     pub async fn flush(mut self) {
         self.writer.unpark();
 
         // The writer thread logs failures and delays.
         let durable = self.durable_batches.wait_for(|count| *count >= self.batch);
-        let _ = tokio::time::timeout(FLUSH_TIMEOUT, durable).await;
+        let _ = tokio::time::timeout_at(self.deadline, durable).await;
     }
 }
 
@@ -220,6 +222,7 @@ impl AuditWriter {
     fn lines_up_to(&self, batch: u64) -> PendingLines {
         PendingLines {
             batch,
+            deadline: tokio::time::Instant::now() + FLUSH_TIMEOUT,
             durable_batches: self.durable_batches.clone(),
             writer: self.thread.clone(),
         }
@@ -338,5 +341,17 @@ mod tests {
 
         state.error = Some("no space left on device".to_owned());
         assert_eq!(awaited(&state, now.instant), None);
+    }
+
+    #[tokio::test]
+    async fn waits_for_a_hanging_disk_do_not_add_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let writer = AuditWriter::start(dir.path().to_owned(), false).unwrap();
+        let first = writer.lines_up_to(u64::MAX);
+        let second = writer.lines_up_to(u64::MAX);
+
+        first.flush().await;
+        let waited = tokio::time::timeout(FLUSH_TIMEOUT / 2, second.flush()).await;
+        waited.unwrap();
     }
 }
