@@ -119,6 +119,19 @@ test('time that no node has observed is named', () => {
   assert.match(caveats('site')[0], /lacks 12 min.*03:00 UTC to .*03:10 UTC/);
 });
 
+test('the time before the record of a new site is not a gap', () => {
+  const caveats = (...later) => {
+    const unknown = [{ from: report.since, until: at('09:00') }, ...later];
+    const availability = [{ scope: 'site', unknown }];
+    return caveatsOf({ ...report, availability, complete_since: at('09:00') });
+  };
+
+  assert.match(caveats().join(' '), /^The record begins at .*09:00 UTC\.$/);
+
+  const [, lost] = caveats({ from: at('10:00'), until: at('10:02') });
+  assert.match(lost, /lacks 2 min.*10:00 UTC to .*10:02 UTC/);
+});
+
 test('a member that was cut off before a restart is not called never seen', () => {
   const lt = { member: 'LT', reachability: 'unreachable', since: null };
   state.me = { member: 'UA' };

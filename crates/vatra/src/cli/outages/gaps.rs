@@ -12,9 +12,11 @@ const NAMED_MAX: usize = 10;
 /// Minimum length of a period, in milliseconds. A shorter one is a difference between clocks, and hides no outage.
 const LENGTH_MIN_MS: u64 = 1_000;
 
-/// Returns the time that no node has observed, in milliseconds.
+/// Returns the time since the record began that no node has observed, in milliseconds.
 pub(super) fn unobserved_ms(report: &OutageReport) -> u64 {
-    periods(report).iter().map(length_ms).sum()
+    let mut gaps = periods(report);
+    gaps.retain(|period| !precedes_record(report, period));
+    gaps.iter().map(length_ms).sum()
 }
 
 /// Returns a sentence for each period in which the record is missing or incomplete.
@@ -22,10 +24,12 @@ pub(super) fn describe(report: &OutageReport) -> Vec<String> {
     let mut named = periods(report);
     let mut sentences = Vec::new();
 
-    // The time before the record began is one of the periods. Discarded events need a sentence of their own.
-    let leading = named.first().filter(|it| it.from == report.since);
-    let observed_since = leading.map_or(report.since, |it| it.until);
-    if report.complete_since.min(report.until) >= observed_since.plus(LENGTH_MIN_MS) {
+    // A new site has lost nothing, so the time before its record is not a gap.
+    if named.first().is_some_and(|it| precedes_record(report, it)) {
+        named.remove(0);
+        let time = format_time(report.complete_since);
+        sentences.push(format!("The record begins at {time} UTC."));
+    } else if report.complete_since >= report.since.plus(LENGTH_MIN_MS) {
         let time = minutes(report.complete_since);
         sentences.push(format!("The record is incomplete before {time} UTC."));
     }
@@ -65,6 +69,12 @@ fn periods(report: &OutageReport) -> Vec<UnknownPeriod> {
     Vec::from_iter(unknown.filter(|it| length_ms(it) >= LENGTH_MIN_MS))
 }
 
+/// Returns whether `period` is the part of the report that lies before the first entry of the record.
+fn precedes_record(report: &OutageReport, period: &UnknownPeriod) -> bool {
+    let start = report.complete_since.min(report.until);
+    period.from == report.since && period.until.0.abs_diff(start.0) < LENGTH_MIN_MS
+}
+
 fn length_ms(period: &UnknownPeriod) -> u64 {
     period.until.0.saturating_sub(period.from.0)
 }
@@ -99,12 +109,24 @@ mod tests {
 
         let sentences = describe(&report);
         assert_eq!(sentences.len(), 2, "{sentences:?}");
-        assert!(sentences[0].contains("the 1 h from 2026-12-03 00:00:00 to"));
         assert!(caveats(&report).iter().any(|it| it == lost));
 
         let page = page(&report);
         assert!(page.contains(lost), "{page}");
-        assert!(page.contains("<b>1 h 2 min</b> <span>without a record"));
+        assert!(page.contains("<b>2 min 36 s</b> <span>without a record"));
+    }
+
+    #[test]
+    fn time_before_the_record_of_a_new_site_is_not_a_gap() {
+        let mut report = report_with([(0, 3_600)]);
+        assert_eq!(unobserved_ms(&report), 3_600_000);
+
+        report.complete_since = report.since.plus(3_600_000);
+        assert_eq!(unobserved_ms(&report), 0);
+        assert_eq!(
+            describe(&report),
+            ["The record begins at 2026-12-03 01:00:00 UTC."]
+        );
     }
 
     #[test]

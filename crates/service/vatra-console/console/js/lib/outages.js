@@ -5,6 +5,9 @@ import { formatList, label, t } from './i18n.js';
 import { throttled } from './throttle.js';
 import { DAY_MS, HOUR_MS, formatTime, now, pad } from './time.js';
 
+/** Minimum length of a gap in the record. A shorter one is a difference between clocks, and hides no outage. */
+const GAP_MIN_MS = 1000;
+
 /**
  * Returns a function that requests the report of the last `hours`, and passes it to `render`, or else the reason for
  * the failure. It is separate from the other requests of a view, so that it can neither delay nor hide them.
@@ -142,49 +145,59 @@ export function lateRows(report) {
 }
 
 /**
- * Returns a sentence about the time that no node of the site has observed, or `false` if there is none.
- * @param {Api<'Availability'>[]} availability
+ * Returns the sentences about the start of the record, and about the later time that no node of the site has observed.
+ * @param {Api<'OutageReport'>} report
  */
-function describeGaps(availability) {
+function describeGaps({ availability, since, until, complete_since }) {
   const site = availability.find(row => row.scope === 'site');
   const gaps = (site?.unknown ?? [])
-    .map(({ from, until }) => ({
-      from,
-      until,
-      lengthMs: Date.parse(until) - Date.parse(from),
+    .map(gap => ({
+      ...gap,
+      lengthMs: Date.parse(gap.until) - Date.parse(gap.from),
     }))
-    // A shorter period is a difference between clocks, and hides no outage.
-    .filter(gap => gap.lengthMs >= 1000);
+    .filter(gap => gap.lengthMs >= GAP_MIN_MS);
+
+  // A new site has lost nothing, so the time before its record is not a gap.
+  const [first] = gaps;
+  const startMs = Math.min(Date.parse(complete_since), Date.parse(until));
+  const precedesRecord =
+    first?.from === since &&
+    Math.abs(Date.parse(first.until) - startMs) < GAP_MIN_MS;
+
+  const sentences = [];
+  const time = formatTime(complete_since);
+  if (precedesRecord) {
+    gaps.shift();
+    sentences.push(t('outages.begins', { time }));
+  } else if (Date.parse(complete_since) >= Date.parse(since) + GAP_MIN_MS) {
+    sentences.push(t('outages.completeSince', { time }));
+  }
 
   const [longest] = gaps.toSorted((a, b) => b.lengthMs - a.lengthMs);
-  if (!longest) return false;
-
-  return t('outages.gaps', {
-    total: formatSpan(gaps.reduce((sum, gap) => sum + gap.lengthMs, 0)),
-    from: formatTime(longest.from),
-    until: formatTime(longest.until),
-  });
+  if (longest) {
+    sentences.push(
+      t('outages.gaps', {
+        total: formatSpan(gaps.reduce((sum, gap) => sum + gap.lengthMs, 0)),
+        from: formatTime(longest.from),
+        until: formatTime(longest.until),
+      }),
+    );
+  }
+  return sentences;
 }
 
 /**
  * Returns a sentence for each thing that the report lacks.
  * @param {Api<'OutageReport'>} report
  */
-export const caveatsOf = ({
-  availability,
-  silent_nodes,
-  unsaved_nodes,
-  complete_since,
-  since,
-  truncated,
-}) =>
-  [
+export function caveatsOf(report) {
+  const { silent_nodes, unsaved_nodes, truncated } = report;
+  return [
     silent_nodes.length > 0 &&
       t('outages.silent', { nodes: formatList(silent_nodes) }),
-    complete_since > since &&
-      t('outages.completeSince', { time: formatTime(complete_since) }),
-    describeGaps(availability),
+    ...describeGaps(report),
     truncated && t('outages.truncated'),
     unsaved_nodes.length > 0 &&
       t('outages.unsaved', { nodes: formatList(unsaved_nodes) }),
   ].filter(text => text !== false);
+}

@@ -736,6 +736,7 @@ export const MESSAGES = {
     'The record cannot be saved at {nodes}. A restart loses its latest part.',
   'outages.silent':
     'No answer from {nodes}. Outages and late alerts may be missing or overstated.',
+  'outages.begins': 'The record begins at {time}.',
   'outages.completeSince': 'The record is incomplete before {time}.',
   'outages.gaps':
     'The record lacks {total}. The longest gap is from {from} to {until}. Outages and late alerts of that time may be missing.',
