@@ -106,6 +106,7 @@ pub(crate) async fn update_charter(call: Call, request: UpdateCharter) -> Handle
 
 pub(crate) async fn snapshot(call: Call, _: WriteSnapshot) -> Handled<Raw> {
     call.node().admin().write_snapshot(&call.caller).await?;
+    call.node().inbox().prepare_backup().await;
     Ok(Reply::encoded(JSON, "{}"))
 }
 

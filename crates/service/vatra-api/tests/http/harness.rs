@@ -272,6 +272,11 @@ impl Server {
         }
     }
 
+    /// Returns whether the inbox has requests that are only in its journal.
+    pub(crate) fn has_inbox_journal(&self) -> bool {
+        self.node_config.store.inbox_path().join("journal").exists()
+    }
+
     /// Puts a directory in the place of the temporary file for an uploaded bundle.
     pub(crate) fn block_bundle_spool(&self) {
         fs::create_dir(self.node_config.dir.join("bundle.spool")).unwrap();

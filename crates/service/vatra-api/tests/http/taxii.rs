@@ -1,4 +1,4 @@
-//! Tests of TAXII paging through alerts whose indicators have different dates.
+//! Tests of TAXII paging through alerts whose indicators have different dates, and of the inbox.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -171,4 +171,29 @@ fn cached_alert_follows_a_quarantine() {
         assert_eq!(response.status, 200, "{}", response.text());
         wait_until(action, || walk(&client) == expected);
     }
+}
+
+#[test]
+fn snapshot_for_a_backup_empties_the_journal_of_the_inbox() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.red_admin();
+
+    let at = "2027-01-08T00:00:00.000Z";
+    let body = json!({"objects": [{
+        "type": "indicator", "spec_version": "2.1", "id": "indicator--a6b4877f-2dcb-429f-a24e-4d21b95eea0c",
+        "created": at, "modified": at, "valid_from": at,
+        "pattern_type": "stix", "pattern": "[domain-name:value = 'bad.example']",
+    }]});
+    let body = body.to_string();
+    let path = "/api/ops/collections/inbox/objects/";
+    let headers = [
+        ("Content-Type", "application/taxii+json;version=2.1"),
+        ("Accept", "*/*"),
+    ];
+    let exchange = client.open("POST", path, &headers, body.as_bytes());
+    assert_eq!(exchange.into_response().status, 202);
+
+    let exchange = client.open("POST", "/api/v1/snapshot", &[], b"");
+    assert_eq!(exchange.into_response().status, 200);
+    assert!(!server.has_inbox_journal());
 }

@@ -118,6 +118,12 @@ impl Inbox {
         }
     }
 
+    /// Stores the drafts of the journal. A backup omits them if that happens between listing the files and reading them.
+    pub async fn prepare_backup(&self) {
+        // After a failure, the backup has the journal instead, and `follow_journal` reports the error.
+        let _ = self.with_storage(|_| Ok(())).await;
+    }
+
     /// Returns the status resource of one of the caller's TAXII requests.
     pub async fn request_status(&self, caller: &Caller, id: &str) -> Result<Value, ServiceError> {
         let by = caller.shared_name();
