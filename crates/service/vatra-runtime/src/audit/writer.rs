@@ -26,13 +26,15 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum time that anybody waits for the log. Alerts must be delivered, and link cuts healed, even while its disk hangs.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Duration after which a write that has not returned is reported as a failure.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of records that are checked before the lock is released, so that a large export does not block the driver.
 const RECORDS_PER_LOCK: usize = 1_024;
 
 /// The state of the audit log that `vatra doctor` reports.
 #[derive(Clone, Debug, Default)]
 pub struct AuditHealth {
-    /// The error of the last write, if it failed.
+    /// The error of the last write, if it failed or hangs.
     pub error: Option<String>,
     /// Actors that have reached a bound in the current window.
     pub limited_actors: Vec<String>,
@@ -75,6 +77,17 @@ impl State {
             started: now.instant,
         });
         batch.entries
+    }
+
+    /// Returns why the log cannot be written, if a write has failed or hangs.
+    fn failure(&self, now: Instant) -> Option<String> {
+        if self.error.is_some() {
+            return self.error.clone();
+        }
+
+        let started = self.in_flight.as_ref()?.started;
+        let is_stalled = now >= started + STALL_TIMEOUT;
+        is_stalled.then(|| "its disk does not respond, or another process has locked it".to_owned())
     }
 
     /// Returns the number of the last batch with lines of `actor` that are not durable.
@@ -182,16 +195,11 @@ impl AuditWriter {
 
     /// Returns the state of the log, for the health rules.
     pub fn health(&self) -> AuditHealth {
-        let State {
-            queue,
-            error,
-            excess_files,
-            ..
-        } = &*self.state.lock();
+        let state = self.state.lock();
         AuditHealth {
-            error: error.clone(),
-            limited_actors: queue.limited_actors(),
-            excess_files: *excess_files,
+            error: state.failure(Instant::now()),
+            limited_actors: state.queue.limited_actors(),
+            excess_files: state.excess_files,
         }
     }
 
@@ -341,6 +349,17 @@ mod tests {
 
         state.error = Some("no space left on device".to_owned());
         assert_eq!(awaited(&state, now.instant), None);
+    }
+
+    #[test]
+    fn write_that_does_not_return_is_a_failure() {
+        let now = now();
+        let mut state = State::new(now.instant);
+        read(&mut state, "reader", now);
+        assert_eq!(state.take(now).len(), 1);
+
+        assert!(state.failure(now.instant + FLUSH_TIMEOUT).is_none());
+        assert!(state.failure(now.instant + STALL_TIMEOUT).is_some());
     }
 
     #[tokio::test]
