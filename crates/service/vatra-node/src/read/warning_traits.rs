@@ -35,6 +35,13 @@ pub(crate) struct Resemblance {
     details: [bool; 4],
 }
 
+impl Resemblance {
+    /// Returns whether both warn of the same event in at least one common place.
+    pub(crate) fn is_match(&self) -> bool {
+        self.has_same_event && self.shared_places > 0
+    }
+}
+
 impl WarningTraits {
     /// Returns the traits of the current content of `alert`.
     pub(crate) fn of_alert(alert: &AlertView) -> WarningTraits {

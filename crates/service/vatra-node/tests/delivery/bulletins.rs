@@ -99,3 +99,39 @@ fn decisions_about_an_erased_warning_reach_its_successor_and_no_other() {
         });
     }
 }
+
+#[test]
+fn warning_of_another_event_or_area_takes_over_no_decisions() {
+    let hillside = ["Flood", "Hillside"];
+    let extended = vec![
+        FLOOD,
+        hillside,
+        ["Storm", "Riverton"],
+        ["Flood", "Lakeside"],
+    ];
+    for later in [vec![hillside], extended] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 600_000);
+            let site = Site::start(1, bulletin(start, 0, &[FLOOD, hillside])).await;
+            let sealed: Option<&[&str]> = Some(&["LT", "PL"]);
+            site.configure(sealed, json!({"format": "cap", "tlp": "green"}))
+                .await;
+            let readers = active(&site, hillside).await["audience"].take();
+
+            let flood = id_of(&active(&site, FLOOD).await);
+            assert!(edit(&site.node(), flood, json!({"severity": "minor"})).await);
+            site.readdress(flood, json!({"audience": ["PL"]})).await;
+
+            site.poll(bulletin(start, 1, &[FLOOD, hillside]).replace("Public", "Restricted"))
+                .await;
+            erase_as_asked(&site).await;
+
+            site.poll(bulletin(start, 2, &later)).await;
+            for warning in later.iter().filter(|it| **it != FLOOD) {
+                let alert = active(&site, *warning).await;
+                assert_eq!(alert["severity"], "extreme", "{warning:?}");
+                assert_eq!(alert["audience"], readers, "{warning:?}");
+            }
+        });
+    }
+}

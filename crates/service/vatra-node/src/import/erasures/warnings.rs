@@ -96,7 +96,7 @@ impl ErasedWarning {
         let scored = later.map(|it| (it, traits.resemblance(&it.traits)));
 
         let (closest, resemblance) = scored.max_by_key(|(_, resemblance)| *resemblance)?;
-        (resemblance.has_same_event && resemblance.shared_places > 0).then_some(closest)
+        resemblance.is_match().then_some(closest)
     }
 
     fn traits(&self) -> WarningTraits {
@@ -163,7 +163,9 @@ impl ErasedWarnings {
         is_earlier && (self.has_message || !has_sibling)
     }
 
-    /// Returns what `draft` takes over, or `None` if it succeeds no erased warning. `origins` has the copies among `holders`.
+    /// Returns what `draft` takes over, or `None` if it continues a warning that has stayed in force, or none was erased.
+    ///
+    /// `origins` has the copies among `holders`.
     pub(in crate::import) fn succession(
         &self,
         draft: &AlertDraft,
@@ -185,8 +187,10 @@ impl ErasedWarnings {
         let candidates = Vec::from_iter(
             candidates.filter_map(|it| Some((it, it.resemblance(&traits, &relatives)?))),
         );
+        if candidates.is_empty() {
+            return None;
+        }
 
-        // The only warning of a message replaces all that it references.
         let has_several_parts = Lineage::of_draft(draft).is_some_and(|it| it.has_several_parts());
 
         let mut succession: Option<Succession> = None;
@@ -197,7 +201,15 @@ impl ErasedWarnings {
                 (theirs.has_same_event && !resemblance.has_same_event)
                     || (is_sibling && theirs > resemblance)
             };
-            if has_several_parts && candidates.iter().any(is_closer) {
+            let is_closest = !candidates.iter().any(is_closer);
+
+            // The only warning of a message can join several earlier ones, or change the event or the areas of one.
+            let is_succeeded = if has_several_parts {
+                resemblance.is_match() && is_closest
+            } else {
+                resemblance.is_match() || is_closest
+            };
+            if !is_succeeded {
                 continue;
             }
 
@@ -214,7 +226,15 @@ impl ErasedWarnings {
                 .extend(own.into_iter().map(|it| it.alert.clone()));
         }
 
-        succession
+        // A warning that has joined the bulletin since the erasure takes over nothing, not even the readers of the others.
+        succession.or_else(|| {
+            let all = relatives.iter();
+            let own = all.filter(|it| it.traits.resemblance(&traits).is_match());
+            Some(Succession {
+                holders: own.map(|it| it.alert.clone()).collect(),
+                ..Succession::default()
+            })
+        })
     }
 
     /// Returns the notes through which a message that references only `message` finds these warnings too.
