@@ -234,6 +234,9 @@ pub struct Imported {
     pub restricted: RestrictedValues,
     /// The TLP level that the source itself gives the item. A missing label or an unknown marking is none.
     pub level: Option<Level>,
+    /// For the first item of a CAP update, the note that stands for the message if it is too restricted to be imported. It
+    /// has only identifiers and times. The caller must set its audience and its label.
+    pub link: Option<Box<AlertDraft>>,
 }
 
 /// The content of a successfully imported item.
@@ -613,6 +616,7 @@ impl Imported {
             omissions: Vec::new(),
             restricted: RestrictedValues::default(),
             level: None,
+            link: None,
         }
     }
 
@@ -659,6 +663,7 @@ impl Imported {
             result,
             omissions: Vec::new(),
             restricted: RestrictedValues::default(),
+            link: None,
         }
     }
 }

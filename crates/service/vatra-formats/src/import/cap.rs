@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
 use vatra_protocol::WallMs;
+use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 pub use self::feed::{FeedLink, FeedPage, feed_page};
@@ -120,7 +121,11 @@ fn read_document(
 
     messages.sort_by_key(|message| (message.sent, message.is_cancel, message.references.len()));
     for message in without_replaced(messages, skipped) {
-        items.extend(message.import(defaults, skipped));
+        let mut imported = message.import(defaults, skipped);
+        if let Some(first) = imported.first_mut() {
+            first.link = message.link().map(Box::new);
+        }
+        items.extend(imported);
     }
 
     Ok(items)
@@ -276,6 +281,36 @@ impl<'a> Message<'a> {
             ));
         }
         items
+    }
+
+    /// Returns the note for [`Imported::link`], which has the lineage of an update without `info`.
+    fn link(&self) -> Option<AlertDraft> {
+        if self.is_cancel || self.references.is_empty() {
+            return None;
+        }
+
+        let identifier = format!("{}{}", self.identifier, lineage::RESTRICTED_SUFFIX);
+        let mut timeline = vec![Role::EmptyUpdate.entry(&identifier, self.sent)];
+        for (at, identifier) in &self.references {
+            let entry = Role::Reference.entry(identifier, self.sent.min(*at));
+            if !timeline.contains(&entry) {
+                timeline.push(entry);
+            }
+        }
+
+        Some(AlertDraft {
+            external_id: Some(self.external_id(&identifier)),
+            source_modified: Some(self.sent),
+            source_status: Some(AlertStatus::Cancelled),
+            timeline,
+            ..AlertDraft::new(
+                AlertKind::Note,
+                "Skipped CAP message".to_owned(),
+                Severity::Unknown,
+                vec![Sector::CivilDefence],
+                Tlp::Red,
+            )
+        })
     }
 
     /// Returns the identifier and the content of each warning.

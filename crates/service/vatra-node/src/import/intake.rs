@@ -65,6 +65,9 @@ impl Consumer for Intake<'_> {
         let mut import = self.begin(provenance.clone());
         add_left_out(&mut import.report, &document.left_out);
 
+        self.link_restricted_updates(&document.items, &import)
+            .await
+            .map_err(store_error)?;
         let raises = self.prepare_alerts(&document.items).await;
         let raises = raises.map_err(store_error)?;
 

@@ -135,3 +135,40 @@ fn warning_of_another_event_or_area_takes_over_no_decisions() {
         });
     }
 }
+
+#[test]
+fn update_that_references_only_a_restricted_one_continues_its_bulletin() {
+    let storm = ["Storm", "Riverton"];
+    let sealed: Option<&[&str]> = Some(&["LT", "PL"]);
+    for audience in [None, sealed] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 600_000);
+            let site = Site::start(1, bulletin(start, 0, &[FLOOD, storm])).await;
+            site.configure(audience, json!({"format": "cap", "tlp": "green"}))
+                .await;
+            let survivor = id_of(&active(&site, storm).await);
+
+            let flood = id_of(&active(&site, FLOOD).await);
+            assert!(edit(&site.node(), flood, json!({"severity": "minor"})).await);
+            site.readdress(flood, json!({"audience": ["PL"]})).await;
+
+            site.poll(bulletin(start, 1, &[FLOOD, storm]).replace("Public", "Restricted"))
+                .await;
+            advance(1).await;
+            let (node, caller, reason) = (site.node(), admin(), "Restricted".to_owned());
+            let erasure = node.sources().erase_restricted(&caller, flood, reason);
+            erasure.await.unwrap();
+            site.wait_for_poll().await;
+
+            site.poll(bulletin(start, 2, &[FLOOD, storm]).replace("org,0,", "org,1,"))
+                .await;
+            let successor = active(&site, FLOOD).await;
+            assert_eq!(successor["severity"], "minor");
+            assert_eq!(successor["audience"], json!(["PL", "UA"]));
+
+            let continued = active(&site, storm).await;
+            assert_eq!(id_of(&continued), survivor);
+            assert_eq!(continued["instruction"], "Advice 2.");
+        });
+    }
+}

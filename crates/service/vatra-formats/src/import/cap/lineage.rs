@@ -11,6 +11,9 @@ use vatra_schema::view::AlertView;
 
 use crate::{Imported, ImportedItem};
 
+/// Follows the identifier in the note of a restricted update, so that the message can still get an alert if it is released.
+pub(super) const RESTRICTED_SUFFIX: &str = ",restricted";
+
 /// What a message is to an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -178,6 +181,12 @@ impl<'a> Lineage<'a> {
     #[must_use]
     pub fn is_empty_update(&self) -> bool {
         self.role_of(self.first) == Some(Role::EmptyUpdate)
+    }
+
+    /// Returns whether this is the [note](Imported::link) of a restricted update.
+    #[must_use]
+    pub fn is_restricted_update(&self) -> bool {
+        self.first.ends_with(RESTRICTED_SUFFIX)
     }
 
     /// Adds the references of those `empty_updates` that this references, directly or through others.

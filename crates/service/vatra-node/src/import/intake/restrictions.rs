@@ -14,7 +14,7 @@ use vatra_formats::identity::{self, fingerprint, item_of};
 use vatra_formats::import::cap::Lineage;
 use vatra_formats::import::{Level, RestrictedValues};
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
-use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::alert_elements::TimelineEntry;
@@ -27,6 +27,8 @@ use self::requests::Cause;
 use super::Intake;
 use crate::import::copies::Chain;
 use crate::import::erasures::Erasure;
+use crate::import::pipeline::Import;
+use crate::import::plan::Step;
 use crate::import::source_label;
 use crate::import::versions::{Generation, Generations};
 use crate::read::ImportScope;
@@ -186,6 +188,48 @@ impl Intake<'_> {
         }
 
         Ok(raises)
+    }
+
+    /// Stores a private note for each refused CAP update of a known warning, because the next message may reference nothing
+    /// else.
+    pub(super) async fn link_restricted_updates(
+        &self,
+        items: &[Imported],
+        import: &Import<'_>,
+    ) -> Result<(), ServiceError> {
+        for item in items {
+            let is_refused = is_too_strict(item) || self.refused_messages(item).next().is_some();
+            let Some(link) = item.link.as_deref().filter(|_| is_refused) else {
+                continue;
+            };
+            let Some(lineage) = Lineage::of_draft(link) else {
+                continue;
+            };
+
+            let messages = BTreeSet::from_iter(lineage.ids().map(|id| fingerprint(&id)));
+            let holders = import
+                .reader
+                .holders(messages.clone(), ImportScope::Warnings)
+                .await?;
+            let holders = holders.of(messages);
+            let is_stored = holders.iter().any(|it| it.external_id == link.external_id);
+            if holders.is_empty() || is_stored {
+                continue;
+            }
+
+            let note = AlertDraft {
+                audience: Some(vec![self.sources.context.member.to_string()]),
+                class: Some(Class::Bulk),
+                tlp: self.config.tlp,
+                ..link.clone()
+            };
+
+            // A note that is refused must not hold back the restriction itself.
+            let steps = vec![Step::Publish(Box::new(note))];
+            import.execute(vec![steps]).await;
+        }
+
+        Ok(())
     }
 
     /// Gives each alert in `raises` its label, unless it has that already.

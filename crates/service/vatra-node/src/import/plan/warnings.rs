@@ -202,6 +202,8 @@ impl Planner<'_> {
             return self.plan_ending(&draft, &message, &relatives);
         }
 
+        // The readers of a warning must not learn of a restricted update.
+        links.retain(|it| !it.lineage.is_restricted_update());
         for link in links.iter().filter(|it| it.follows(&message)) {
             record_empty_update(&mut draft, &link.lineage, &link.alert.handling);
         }
