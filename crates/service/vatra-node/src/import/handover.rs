@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use vatra_api_types::{ServiceError, SourceConfig, SourceKind};
-use vatra_protocol::WallMs;
+use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
@@ -138,7 +138,8 @@ impl Sources {
         }
 
         // What is left is in the inbox of the polling node again.
-        self.close_notice(name, custody).await;
+        self.close_notice(name, self.own_notice(name, custody))
+            .await;
         custody.holders.remove(&self.context.name);
 
         if let Some(rewind) = &custody.rewind {
@@ -217,6 +218,8 @@ impl Sources {
     /// Discards this node's submissions of the sources that a sibling has taken over, and keeps a notice open while others
     /// wait. Runs until it is cancelled.
     pub(crate) async fn follow_handovers(self: Arc<Self>) {
+        // The notice of each source. Its ID derives from the custody, which is lost when the source is replaced or removed.
+        let mut notices = BTreeMap::<String, RecordId>::new();
         loop {
             sleep(CHECK_INTERVAL).await;
 
@@ -233,8 +236,20 @@ impl Sources {
                 if self.inbox.has_waiting(&name).await {
                     // After a failure, the next check tries again.
                     let _ = self.open_notice(&name, &custody, &self.context.name).await;
-                } else {
-                    self.close_notice(&name, &custody).await;
+                }
+
+                let note = self.own_notice(&name, &custody);
+                if let Some(earlier) = notices.insert(name.clone(), note)
+                    && earlier != note
+                {
+                    self.close_notice(&name, earlier).await;
+                }
+            }
+
+            for (name, note) in notices.clone() {
+                if !self.inbox.has_waiting(&name).await {
+                    self.close_notice(&name, note).await;
+                    notices.remove(&name);
                 }
             }
         }
@@ -257,18 +272,21 @@ impl Sources {
         result
     }
 
-    /// Erases the notice about this node's submissions of the source `name`, if there is one.
-    async fn close_notice(&self, name: &str, custody: &Custody) {
-        let note = custody
-            .notice(name, &self.context.name)
-            .id(self.context.member);
+    /// Returns the ID of the notice about this node's submissions of the source `name`.
+    fn own_notice(&self, name: &str, custody: &Custody) -> RecordId {
+        let notice = custody.notice(name, &self.context.name);
+        notice.id(self.context.member)
+    }
+
+    /// Erases the notice `note` about submissions of the source `name`, if it exists.
+    async fn close_notice(&self, name: &str, note: RecordId) {
         if self.catalog.unchecked_summary(note).is_none() {
             return;
         }
 
         // At the limit of erased changes, the desk must clear the notice itself.
         let caller = Caller::of_source(name, Tlp::Red);
-        let reason = "No drafts wait at the former poller".to_owned();
+        let reason = "The notice about waiting drafts is obsolete".to_owned();
         if let Err(error) = self.records.erase(&caller, note, reason).await {
             tracing::debug!(%error, "failed to close the notice about waiting submissions");
         }

@@ -109,7 +109,7 @@ fn desk_is_told_where_warnings_wait_that_have_left_their_feed() {
             |number, event| message(start, number, "Alert", "Leave.").replace("Flood", event);
         let mut site = Site::start(SITE_SIZE, warning(0, "Flood")).await;
         let settings = json!({"format": "cap", "review": true, "interval_seconds": 5});
-        site.configure(None, settings).await;
+        site.configure(None, settings.clone()).await;
 
         site.poll(warning(1, "Fire")).await;
 
@@ -128,6 +128,11 @@ fn desk_is_told_where_warnings_wait_that_have_left_their_feed() {
         let names =
             |text: &str, node: &NodeHandle| text.contains(&format!("node {},", node.config().name));
         assert!(names(&while_down, &poller));
+        assert!(names(&notice_text(&poller).await, &sibling));
+
+        // Replacing the source must leave no second notice behind.
+        site.configure(None, settings).await;
+        advance(20).await;
         assert!(names(&notice_text(&poller).await, &sibling));
 
         let (inbox, caller) = (sibling.inbox(), admin());
