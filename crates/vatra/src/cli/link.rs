@@ -38,7 +38,7 @@ pub(crate) struct CutArgs {
     /// Reason for the drill, shown in the node's status.
     #[arg(long, value_name = "TEXT")]
     reason: String,
-    /// First announce a maintenance window for this node, so that the cut pages nobody.
+    /// First announce a maintenance window for this node, so that its absence pages nobody.
     #[arg(long)]
     announce: bool,
     #[command(flatten)]
