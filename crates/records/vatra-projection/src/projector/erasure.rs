@@ -287,21 +287,17 @@ impl Projector {
     ) -> Result<Option<u64>> {
         let member = self.views.origins.get(&log).context("unknown log")?.member;
         let dropped = work.round.ledger.for_member(member).clone();
-        let next_stored = |work: &ErasureRound<'_>, from| {
-            work.round
-                .snapshot
-                .entries(log, Seq(from), Seq(u64::MAX), PageLimits::rows(1))
-                .map(|page| page.last)
-        };
         for _ in 0..STEP_ITEMS_MAX {
             let next = match dropped.pruned.next_touched(log, from) {
-                Some(touched) => next_stored(work, touched)?,
+                Some(touched) => self.first_stored(&work.round.snapshot, log, touched, u64::MAX)?,
                 None => None,
             };
             let Some(seq) = next else {
                 let kept = work.round.ledger.deleted(member).pruned.next_kept(log, 0);
                 if kept > 0
-                    && next_stored(work, kept)?.is_none()
+                    && self
+                        .first_stored(&work.round.snapshot, log, kept, u64::MAX)?
+                        .is_none()
                     && !self.views.origins.forks().contains_key(&log)
                 {
                     let is_deleted = self.delete_log(&mut work.round, log)?;
