@@ -7,7 +7,7 @@ use std::io::Write as _;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
-use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, ETAG, VARY};
+use axum::http::header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, VARY};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
@@ -77,6 +77,10 @@ impl Coding {
         let (mut head, body) = response.into_parts();
         let gzip = HeaderValue::from_static("gzip");
         head.headers.insert(CONTENT_ENCODING, gzip);
+
+        // A proxy that compresses must not encode the body a second time.
+        let no_transform = HeaderValue::from_static("no-transform");
+        head.headers.append(CACHE_CONTROL, no_transform);
 
         let body = match length {
             Some(_) => compress_whole(body).await?,
