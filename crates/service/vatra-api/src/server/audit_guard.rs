@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use vatra_api_types::routes::Operation;
-use vatra_api_types::{Access, Problem, RequestClass, Role, Route};
+use vatra_api_types::{Access, Problem, Role, Route};
 use vatra_protocol::RecordId;
 use vatra_runtime::audit::{AuditClass, AuditEvent, LineScope, is_restricted};
 use vatra_runtime::caller::Caller;
@@ -76,6 +76,12 @@ impl<'s> AuditGuard<'s> {
 
     /// Logs the outcome of the request, and holds back the response until the caller's lines are durable.
     pub(crate) async fn end(mut self, result: &mut Result<Response, Problem>) {
+        let needs_own_line = self.is_pending && !stores_its_token(self.route.operation);
+        let scope = if needs_own_line || result.is_err() {
+            LineScope::All
+        } else {
+            LineScope::Reads
+        };
         self.log_outcome(result).await;
 
         // Anybody can cause anonymous lines, and health probes must not wait for them.
@@ -87,24 +93,18 @@ impl<'s> AuditGuard<'s> {
         }
 
         let actor = self.caller.actor();
-        self.state.node.flush_audit_of(&actor, LineScope::All).await;
+        self.state.node.flush_audit_of(&actor, scope).await;
 
         if let Ok(response) = result
             && response.body().size_hint().exact().is_none()
         {
             let body = std::mem::take(response.body_mut());
-            *response.body_mut() = self.hold_back_chunks(body, actor);
+            *response.body_mut() = self.hold_back_chunks(body, actor, scope);
         }
     }
 
     /// Returns a body that releases each chunk of `body` when the lines that were logged to produce it are durable.
-    fn hold_back_chunks(&self, body: Body, actor: String) -> Body {
-        // An event stream only reads, so it need not wait for what other clients publish with the same token.
-        let scope = match self.route.class {
-            RequestClass::Subscription => LineScope::Reads,
-            _ => LineScope::All,
-        };
-
+    fn hold_back_chunks(&self, body: Body, actor: String, scope: LineScope) -> Body {
         let state = (body.into_data_stream(), self.state.node.clone(), actor);
         let chunks = stream::unfold(state, move |(mut chunks, node, actor)| async move {
             let chunk = chunks.next().await?;
@@ -241,6 +241,23 @@ impl Drop for AuditGuard<'_> {
             self.log_action("unknown");
         }
     }
+}
+
+/// Returns whether the changes that `operation` makes are durable with the name of its token. Its response need not wait
+/// for an audit line that says the same.
+fn stores_its_token(operation: Operation) -> bool {
+    matches!(
+        operation,
+        Operation::AddComment
+            | Operation::CancelAlert
+            | Operation::CreateAlert
+            | Operation::CreateAlerts
+            | Operation::ImportAlarms
+            | Operation::PutAlert
+            | Operation::ResolveAlert
+            | Operation::RespondToAlert
+            | Operation::UpdateAlert
+    )
 }
 
 /// Returns a request parameter in a form that is safe to log. Text that cannot name an object is replaced, so that a
