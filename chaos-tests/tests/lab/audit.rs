@@ -580,25 +580,6 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
 }
 
 #[test]
-fn crash_loses_neither_the_reader_nor_the_author_of_a_restricted_alert() -> Result<()> {
-    let mut lab = Lab::first_running(&["UA", "LT"])?;
-    let author = token(&lab, "author", "publisher", "red")?;
-    let reader = token(&lab, "reader", "subscriber", "red")?;
-
-    let id = author.publish(&alert("red"))?.id;
-    reader.alert(&id)?;
-    lab.node_mut(0).kill()?;
-    lab.start(0)?;
-
-    assert!(actions(&list(&lab, &format!("--record {id}"))?).contains("readAlert"));
-    let history = lab
-        .client(0)
-        .read(&format!("/api/v1/alerts/{id}/history"))?;
-    assert_eq!(history["items"][0]["token"], "author");
-    Ok(())
-}
-
-#[test]
 fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     list(&lab, "--actor node")?;

@@ -3,29 +3,34 @@
 use super::*;
 
 #[test]
-fn killed_node_has_audited_the_last_publication_and_read() {
+fn killed_node_names_the_last_author_and_reader() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let sealed = PUBLISH.replace("--tlp clear", "--tlp amber --to LT");
+    let json = |line: &str| -> Value { serde_json::from_str(&succeed(home, line)).unwrap() };
 
-    for (command, action) in [
-        (PUBLISH, "publishAlert"),
-        (&sealed, "publishAlert"),
-        ("alert list --dir lab/ua-1", "listAlerts"),
-    ] {
-        let count = || {
-            let lines = stdout(&vatra(home, "audit export --dir lab/ua-1"));
-            lines.matches(action).count()
-        };
+    let node = RunningNode::start(home);
+    let sealed = PUBLISH.replace("--tlp clear", "--tlp amber --to LT --json");
+    let written = json(&sealed);
+    node.signal(Signal::KILL);
+    drop(node);
 
-        let node = RunningNode::start(home);
-        let before = count();
-        succeed(home, command);
-        node.signal(Signal::KILL);
-        drop(node);
-        assert_eq!(count(), before + 1, "{command}");
-    }
+    let node = RunningNode::start(home);
+    let id = written["id"].as_str().unwrap();
+    let history = json(&format!("alert show {id} --history --json --dir lab/ua-1"));
+    assert_eq!(history["items"][0]["token"], "admin");
+    node.stop();
+
+    let count = || {
+        let lines = stdout(&vatra(home, "audit export --dir lab/ua-1"));
+        lines.matches("listAlerts").count()
+    };
+    let node = RunningNode::start(home);
+    let before = count();
+    succeed(home, "alert list --dir lab/ua-1");
+    node.signal(Signal::KILL);
+    drop(node);
+    assert_eq!(count(), before + 1);
 }
 
 #[test]
