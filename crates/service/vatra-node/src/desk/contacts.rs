@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use vatra_api_types::{IfMatch, PagingPolicy, ServiceError, WriteResult};
+use vatra_formats::import::roster::ROW_PREFIX;
 use vatra_protocol::{FieldError, MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::contact_elements::Shift;
@@ -34,7 +35,14 @@ impl Desk {
 
         let mut own_shifts = contact.draft.shifts.clone();
         own_shifts.retain(|shift| shift.person.to_lowercase() == name);
-        let roster = self.read_contacts(caller, None).await?;
+
+        // Only the row of a table is matched against the roster, whose size would otherwise add to the cost of every card.
+        let external_id = contact.draft.external_id.as_deref();
+        let roster = if external_id.is_some_and(|id| id.starts_with(ROW_PREFIX)) {
+            self.read_contacts(caller, None).await?
+        } else {
+            Vec::new()
+        };
         let written = self
             .records
             .create_contact(caller, contact, &roster)
