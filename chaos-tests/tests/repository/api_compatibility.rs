@@ -21,8 +21,8 @@ const CONSOLE_ROUTES: [&str; 4] = [
 ];
 
 #[test]
-fn api_is_compatible_with_version_0_4_0() {
-    assert_compatible_with("golden/openapi-0.4.0.json");
+fn api_is_compatible_with_version_0_5_0() {
+    assert_compatible_with("golden/openapi-0.5.0.json");
 }
 
 fn assert_compatible_with(document: &str) {
