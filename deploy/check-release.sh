@@ -17,6 +17,12 @@ if ! grep -qxF "appVersion: \"$version\"" deploy/chart/Chart.yaml; then
   exit 1
 fi
 
+# The manual installs from a tag, which must be that of this release.
+if grep -rnE -- '(--tag |vatra@)v[0-9]' README.md docs clients/python/README.md | grep -vF "v$version" >&2; then
+  echo "these commands must install v$version, the version in Cargo.toml" >&2
+  exit 1
+fi
+
 if ! grep -qF "## [$version]" CHANGELOG.md; then
   echo "CHANGELOG.md has no section \"## [$version]\"" >&2
   exit 1
