@@ -74,9 +74,21 @@ impl Index {
 
     /// Opens the index in the directory `path`, or creates an empty one. Files that it does not use are deleted.
     ///
+    /// An index with the schema of another release is replaced by an empty one, because that is no fault.
+    ///
     /// # Errors
-    /// Fails if the files are unreadable or corrupt, or were written with a different schema. Call [`Index::delete`].
+    /// Fails if the files are unreadable or corrupt. Call [`Index::delete`].
     pub fn open(path: &Path) -> Result<Index, IndexError> {
+        match Index::open_with_our_schema(path) {
+            Err(IndexError::Engine(TantivyError::SchemaError(_))) => {
+                Index::delete(path)?;
+                Index::open_with_our_schema(path)
+            }
+            opened => opened,
+        }
+    }
+
+    fn open_with_our_schema(path: &Path) -> Result<Index, IndexError> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         guarded(|| {
             verify(path)?;

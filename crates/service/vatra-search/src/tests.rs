@@ -310,6 +310,21 @@ fn damaged_or_missing_file_is_detected() {
     assert!(!dir.path().join("left-by-a-crash.term").exists());
 }
 
+#[test]
+fn index_of_another_release_is_replaced_without_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let alerts = [listing(&["bad.example"])];
+    drop(fill(Index::open(dir.path()).unwrap(), &alerts));
+
+    let meta = dir.path().join("meta.json");
+    let schema = fs::read_to_string(&meta).unwrap();
+    fs::write(&meta, schema.replace(crate::document::ANALYZER, "other")).unwrap();
+
+    let index = Index::open(dir.path()).unwrap();
+    assert!(find(&index, "bad.example").is_empty());
+    assert_eq!(find(&fill(index, &alerts), "bad.example"), [0]);
+}
+
 fn value() -> impl Strategy<Value = String> {
     let host = || prop_oneof!["([ab]\\.){1,3}example", "203\\.0\\.11[23]\\.[0-3]"];
     prop_oneof![
