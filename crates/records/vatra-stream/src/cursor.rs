@@ -181,6 +181,9 @@ pub enum CursorError {
     /// snapshot. Restart with `from=start`.
     #[error("the cursor refers to a history that this store does not have")]
     DiscardedHistory,
+    /// The cursor is [bare](Cursor::bare), so no stream resumes from it. Restart with `from=start`.
+    #[error("the subscription has been reset, or the cursor is for the next page of a list")]
+    NoHistory,
     /// The cursor does not belong to an open connection to the subscription on this node, nor to one that has closed
     /// since the latest began. Reconnect.
     #[error("the cursor is not from a current connection to this subscription on this node")]

@@ -284,7 +284,7 @@ impl Hub {
     /// Checks that a stream can resume from `cursor`. This may take one short read of the store.
     ///
     /// # Errors
-    /// Fails if the cursor belongs to another store, or to a history that this store has discarded.
+    /// Fails if the cursor belongs to another store, to no history, or to one that this store has discarded.
     pub fn check(&self, cursor: &Cursor) -> Result<(), CursorError> {
         let provider = &self.shared.provider;
 
@@ -294,7 +294,8 @@ impl Hub {
 
         match cursor.history {
             Some(history) if provider.has_commit(history.commit) => Ok(()),
-            _ => Err(CursorError::DiscardedHistory),
+            Some(_) => Err(CursorError::DiscardedHistory),
+            None => Err(CursorError::NoHistory),
         }
     }
 

@@ -140,7 +140,9 @@ pub fn cursor_error(error: CursorError) -> ServiceError {
         CursorError::ForeignStore { .. } => {
             "connect to the node that issued the cursor, or restart with from=start"
         }
-        CursorError::BeyondEnd { .. } | CursorError::DiscardedHistory => "restart with from=start",
+        CursorError::BeyondEnd { .. } | CursorError::DiscardedHistory | CursorError::NoHistory => {
+            "restart with from=start"
+        }
         CursorError::UnknownTag => {
             "reconnect to the subscription, and acknowledge the events of that connection"
         }

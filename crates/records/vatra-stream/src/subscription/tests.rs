@@ -365,7 +365,7 @@ async fn unusable_cursor_resets_to_oldest_event() {
             Start::After(ResumePoint::Cursor(foreign)),
             "belongs to store 0808",
         ),
-        (Start::After(ResumePoint::Cursor(page)), "history"),
+        (Start::After(ResumePoint::Cursor(page)), "page of a list"),
         (Start::InvalidCursor(malformed), "nonsense"),
     ] {
         let mut subscription = open(&hub, start);
