@@ -115,14 +115,14 @@ impl Mesh {
         self.inner.shared.resolver.restore(names);
     }
 
-    /// Replaces the admission policy. Until the first call, no peer may link.
+    /// Replaces the admission policy. Until the first call, no peer may link, and incoming connections wait.
     ///
     /// Links of keys that are no longer allowed are closed immediately. Connections from keys that may not link are
     /// rejected before any stream is accepted.
     pub fn set_admission(&self, admission: Admission) {
         self.inner
             .shared
-            .change(|desired| desired.admission = admission);
+            .change(|desired| desired.admission = Some(admission));
     }
 
     /// Allows exactly these keys. Shorthand for [`Mesh::set_admission`].
@@ -328,7 +328,8 @@ pub(crate) struct MeshState {
 /// needed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredState {
-    pub(crate) admission: Admission,
+    /// `None` until the application has set it.
+    pub(crate) admission: Option<Admission>,
     pub(crate) peers: Vec<PeerAddress>,
     pub(crate) urgent: BTreeSet<NodeKey>,
     pub(crate) uplink_roles: BTreeMap<NodeKey, UplinkRole>,

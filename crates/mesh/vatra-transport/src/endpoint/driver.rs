@@ -180,6 +180,9 @@ impl Driver {
             // pause while the application is behind.
             let has_capacity = self.pending_events.len() < PENDING_EVENTS_MAX;
 
+            // Peers redial a restarting node at once. Without a policy, it would reject and report them as strangers.
+            let has_policy = self.desired.admission.is_some();
+
             // The order matters: a revocation or a drill takes effect before any further connection is admitted, and
             // unauthenticated traffic comes after the work of existing links, so that a flood cannot starve them.
             tokio::select! {
@@ -197,7 +200,7 @@ impl Driver {
                 Some(Ok(dialed)) = self.dials.tasks.join_next(), if has_capacity => self.on_dialed(dialed),
                 Some(peer) = self.quic_handshakes.next(), if has_capacity => self.on_accepted(peer),
                 Some(peer) = self.tcp_handshakes.next(), if has_capacity => self.on_accepted(peer),
-                incoming = either(self.network.listener.incoming(), self.tcp_listeners.accept()) => match incoming {
+                incoming = either(self.network.listener.incoming(), self.tcp_listeners.accept()), if has_policy => match incoming {
                     Either::Left(incoming) => self.on_incoming_quic(incoming),
                     Either::Right(incoming) => self.on_incoming_tcp(incoming),
                 },

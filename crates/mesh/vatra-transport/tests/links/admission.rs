@@ -44,11 +44,29 @@ async fn simultaneous_dials_result_in_one_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_that_dials_before_the_first_policy_is_not_rejected() {
+    let mut server = Node::new(38).await;
+    let peer = Node::new(39).await;
+    peer.allow(&[server.key()]);
+    peer.dial(server.key(), server.mesh.local_address());
+
+    eventually("the attempt ends", || {
+        peer.mesh.failed_dial(server.key()).is_some()
+    })
+    .await;
+
+    server.allow(&[peer.key()]);
+    server.up(peer.key()).await;
+    assert_eq!(server.mesh.totals().rejected, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
     let mut server = Node::new(40).await;
     let mut unknown = Node::new(41).await;
     let server_key = server.key();
     let unknown_key = unknown.key();
+    server.allow(&[]);
     unknown.allow(&[server_key]);
     unknown.dial(server_key, server.mesh.local_address());
 

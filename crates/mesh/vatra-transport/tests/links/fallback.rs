@@ -88,6 +88,7 @@ async fn unexpected_and_unknown_keys_are_rejected() {
     let mut b = Node::new(2).await;
     let expected = identity(3).node();
     a.allow(&[expected, b.key()]);
+    b.allow(&[]);
     a.dial(expected, address(Transport::Tcp, &b));
 
     let event = a.link_event().await;

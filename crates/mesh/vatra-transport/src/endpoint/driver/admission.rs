@@ -8,7 +8,6 @@ use vatra_protocol::NodeKey;
 
 use super::{Driver, PENDING_EVENTS_MAX};
 use crate::address::DialAddress;
-use crate::config::Admission;
 use crate::counters::increment;
 use crate::dialer::Destination;
 use crate::events::{DownReason, LinkEvent, PendingEvent, RejectReason};
@@ -32,7 +31,8 @@ impl Driver {
     pub(super) fn apply_desired_state(&mut self) {
         let previous = std::mem::replace(&mut self.desired, self.shared.desired().clone());
         let own = self.shared.node();
-        let allowed = self.desired.admission.allowed.iter().copied();
+        let admission = self.desired.admission.iter();
+        let allowed = admission.flat_map(|it| &it.allowed).copied();
         let admitted = allowed
             .filter(|node| *node != own && !self.desired.cut.contains(*node))
             .collect();
@@ -74,17 +74,16 @@ impl Driver {
 
     /// Returns whether `node` may link, either because it is allowed or provisionally.
     fn may_link(&self, node: NodeKey) -> bool {
-        let Admission {
-            denied,
-            admits_others,
-            ..
-        } = &self.desired.admission;
+        let Some(admission) = &self.desired.admission else {
+            return false;
+        };
+
         let is_other = || {
             node != self.shared.node()
-                && !denied.contains(&node)
+                && !admission.denied.contains(&node)
                 && !self.desired.cut.contains(node)
         };
-        self.admitted.contains(&node) || (*admits_others && is_other())
+        self.admitted.contains(&node) || (admission.admits_others && is_other())
     }
 
     /// Returns the reason to reject a connection from `node`, if any. Checked before any stream is accepted.
