@@ -242,6 +242,9 @@ impl NodeCore {
                 *value = Value::Text(label.to_string());
             }
         }
+        if let Some(original) = original {
+            keep_import_notes(&mut create, original, copy);
+        }
 
         // Without the original, nothing shows which values people have removed, or to which source the copy belongs.
         let may_disclose =
@@ -302,6 +305,27 @@ impl NodeCore {
                 let mut readers = audience.members().iter();
                 readers.any(|it| !allowed.contains(*it) && epoch.member(*it).is_some())
             }
+        }
+    }
+}
+
+/// Gives `create` the body of `copy` if only their import notes differ.
+///
+/// The notes name each message of a source. In a copy they count as content, so a mere repetition would page its readers.
+fn keep_import_notes(create: &mut Create, original: &AlertView, copy: &AlertView) {
+    let Some(current) = copy.body.as_deref() else {
+        return;
+    };
+
+    for op in &mut create.ops {
+        if let Op::Set {
+            field,
+            value: Value::Text(body),
+        } = op
+            && field == "body"
+            && original.without_import_notes(body) == original.without_import_notes(current)
+        {
+            current.clone_into(body);
         }
     }
 }
