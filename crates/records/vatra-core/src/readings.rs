@@ -48,7 +48,8 @@ impl NodeCore {
     ) {
         // The desk follows an alert that another member or one of our systems can change.
         let member = self.me.member;
-        let is_imported = alert.external_id.is_some() && alert.responses.contains_key(&member);
+        let has_source = alert.external_id.is_some() || !alert.source_states.is_empty();
+        let is_imported = has_source && alert.responses.contains_key(&member);
         if alert.writers.len() == 1 && !is_imported {
             return;
         }

@@ -1,11 +1,15 @@
 //! Alerts that were readdressed, or whose source has other readers now, and that are still the same alert.
 
 use serde_json::{Value, json};
-use vatra_api_types::{ErasedVersions, IfMatch, WriteResult};
-use vatra_protocol::WallMs;
+use vatra_api_types::AttentionKind::{self, Changed, Ended, New};
+use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, ErasedVersions, IfMatch, WriteResult};
+use vatra_node::NodeHandle;
+use vatra_node::desk::Selection;
+use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 
+use crate::advance;
 use crate::federation::{admin, edit, publish, view};
 use crate::polled::{
     Site, alerts, document, event, id_of, iid_of, notices, report_false_positive, reported_in,
@@ -138,6 +142,63 @@ fn wider_copy_of_a_warning_gets_its_times_and_its_ending_but_no_text() {
             assert!(!ended.to_string().contains("Secret"), "{ended}");
         });
     }
+}
+
+/// Returns the kinds of the urgent items about `alert` that an acknowledgement would close at `node`.
+async fn urgent_news(node: &NodeHandle, alert: RecordId) -> Vec<AttentionKind> {
+    let caller = admin();
+    let attention = node.desk().attention(&caller, Selection::Unacknowledged);
+    let mut items = attention.await.unwrap().items;
+    items.retain(|item| item.alert == Some(alert) && item.urgent);
+    items.iter().map(|item| item.kind).collect()
+}
+
+async fn acknowledge_all(node: &NodeHandle) {
+    let caller = admin();
+    let attention = node.desk().attention(&caller, Selection::Unacknowledged);
+    let items = attention.await.unwrap().items;
+
+    let seen = items.iter().map(AttentionItem::as_seen).collect();
+    let body = AcknowledgeItemsBody { seen, by: None };
+    node.desk().acknowledge(&caller, body).await.unwrap();
+}
+
+#[test]
+fn copy_of_a_warning_pages_its_owner_and_its_readers_only_for_news_from_the_source() {
+    alone_in_paused_time(async {
+        let start = WallMs(wall().0 - 600_000);
+        let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+        site.configure(None, json!({"format": "cap"})).await;
+
+        let [owner, reader] = [site.node(), site.federation.author()];
+        let original = id_of(&site.current().await);
+        let copy = site.readdress(original, json!({"audience": ["LT"]})).await;
+        let answer = async || {
+            advance(2).await;
+            let mut news = Vec::new();
+            for node in [&owner, &reader] {
+                news.push(urgent_news(node, copy).await);
+                acknowledge_all(node).await;
+            }
+            news
+        };
+        assert_eq!(answer().await, [vec![], vec![New]]);
+
+        site.poll(message(start, 1, "Update", "Leave.")).await;
+        assert_eq!(answer().await, [[]; 2], "a repetition is no news");
+
+        site.poll(message(start, 2, "Update", "Run.")).await;
+        assert_eq!(answer().await, [[New], [Changed]]);
+
+        assert!(edit(&owner, copy, json!({"title": "Flood at the river"})).await);
+        assert_eq!(answer().await, [vec![], vec![Changed]]);
+
+        site.poll(message(start, 3, "Update", "Climb.")).await;
+        assert_eq!(answer().await, [[Changed]; 2]);
+
+        site.poll(message(start, 4, "Cancel", "Return.")).await;
+        assert_eq!(answer().await, [[Ended]; 2]);
+    });
 }
 
 #[test]

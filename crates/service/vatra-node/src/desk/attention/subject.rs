@@ -79,15 +79,30 @@ impl<'a> Subject<'a> {
         write.member != self.own || (write.is_imported && self.is_from_own_system())
     }
 
-    /// Returns whether one of our systems has published the alert unattended, and our desk must follow it.
+    /// Returns whether one of our systems has published or changed the alert unattended, and our desk must follow it.
     pub(super) fn is_from_own_system(&self) -> bool {
         let alert = self.alert;
-        let is_unattended =
-            alert.owner == self.own && alert.external_id.is_some() && alert.exercise.is_none();
+        let is_unattended = alert.owner == self.own
+            && alert.exercise.is_none()
+            && (alert.external_id.is_some() || self.is_copy_changed_by_source());
         is_unattended
             && (self.knowledge.version.is_some()
                 || self.deferred_onset().is_some()
                 || self.has_urgent_orders())
+    }
+
+    /// Returns whether the alert is a readdressed copy that its source has changed materially or ended.
+    ///
+    /// Until then, it has only what a person here has published.
+    fn is_copy_changed_by_source(&self) -> bool {
+        // Only an import gives a copy a source state, so the history of other alerts need not be read.
+        if self.alert.source_states.is_empty() {
+            return false;
+        }
+
+        let mut writes = self.history.material_changes();
+        writes.extend(self.history.changes("status", None));
+        writes.iter().any(|write| write.is_imported)
     }
 
     /// Returns the end of a key that also changes with the label, the restrictions and the disputes.
