@@ -24,7 +24,7 @@ use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 pub use self::feed::{FeedLink, FeedPage, feed_page};
 pub(super) use self::fitting::fit_areas;
-pub use self::lineage::{Lineage, Role};
+pub use self::lineage::{CopiedMessages, Lineage, Role};
 pub use self::xml::XML_BYTES_MAX;
 use self::xml::{Position, children, text, texts};
 use crate::import::builder::DraftBuilder;

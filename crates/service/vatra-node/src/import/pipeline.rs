@@ -3,6 +3,7 @@
 //! Unrelated items form a wave, which needs one lookup and shares its commits.
 
 mod audiences;
+mod references;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +44,6 @@ use crate::records::{ItemAudiences, Keep, Records};
 
 /// Maximum number of items in a wave.
 const WAVE_ITEMS_MAX: usize = 5000;
-/// Maximum number of consecutive CAP updates without `info` through which a warning is found.
-const EMPTY_UPDATES_MAX: usize = 64;
 
 const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert cancel`; copies that others have already read cannot be recalled";
 const ERASE_REMEDY: &str =
@@ -217,7 +216,7 @@ impl Import<'_> {
         &self,
         mut items: Vec<ImportItem>,
     ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
-        let generations = self.generations(&items).await?;
+        let mut generations = self.generations(&items).await?;
 
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
@@ -247,9 +246,11 @@ impl Import<'_> {
             }) {
                 related.clear();
             } else if let ItemContent::Alert(draft) = &item.content
-                && Lineage::of_draft(draft).is_some()
+                && let Some(message) = Lineage::of_draft(draft)
             {
-                self.follow_empty_updates(&mut related).await?;
+                self.follow_links(&mut related).await?;
+                self.follow_orphans(&message, &mut related, &mut generations)
+                    .await?;
             }
 
             wanted.extend(related.iter().cloned());
@@ -455,35 +456,6 @@ impl Import<'_> {
             });
         }
         Ok(predecessors)
-    }
-
-    /// Adds to `messages` the CAP messages to which stored updates without `info` connect them.
-    async fn follow_empty_updates(
-        &self,
-        messages: &mut BTreeSet<String>,
-    ) -> Result<(), ServiceError> {
-        let mut added = BTreeSet::from_iter(messages.iter().map(|id| fingerprint(id)));
-        for _ in 0..EMPTY_UPDATES_MAX {
-            let wanted = std::mem::take(&mut added);
-            let holders = self
-                .reader
-                .holders(wanted.clone(), ImportScope::Warnings)
-                .await?;
-
-            for alert in holders.of(wanted) {
-                let update = Lineage::of_alert(&alert).filter(Lineage::is_empty_update);
-                for id in update.iter().flat_map(Lineage::ids) {
-                    if messages.insert(id.clone()) {
-                        added.insert(fingerprint(&id));
-                    }
-                }
-            }
-            if added.is_empty() {
-                break;
-            }
-        }
-
-        Ok(())
     }
 
     /// Plans an item that may still lack the audience that its label requires.

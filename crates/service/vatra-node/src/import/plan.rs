@@ -26,6 +26,7 @@ use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
 pub(super) use self::successors::{Predecessor, was_moved};
+pub(super) use self::warnings::is_note_of_replaced_warning;
 use super::pipeline::Provenance;
 use super::versions::{Generations, Gone};
 use crate::read::{Alarm, Report};

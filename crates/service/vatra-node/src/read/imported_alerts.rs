@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
-use vatra_core::current_copies;
+use vatra_core::{current_copies, later_versions};
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
+use vatra_formats::import::cap::CopiedMessages;
 use vatra_projection::listing::{JournalMark, ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_protocol::{Audience, MemberCode, Position, RecordId};
@@ -174,7 +175,9 @@ impl RecordReader {
             for (partition, has_warnings) in partitions {
                 let mut partition = partition.lock();
                 partition.refresh(records, |row| {
-                    is_imported(row, catalog.context.member) && is_warning(row) == has_warnings
+                    let member = catalog.context.member;
+                    is_warning(row) == has_warnings
+                        && (is_imported(row, member) || may_be_copied_warning(row, member))
                 })?;
                 for item in &items {
                     for record in partition.holders_of(*item) {
@@ -355,6 +358,8 @@ impl VisibleRecords<'_> {
 struct Partition {
     /// Pairs of an item's fingerprint and an alert that has held the item.
     entries: BTreeSet<(u64, RecordId)>,
+    /// The imported alert of each readdressed copy. It stands for the items that only the copy has received.
+    originals: BTreeMap<RecordId, RecordId>,
     /// The position of the latest change that is indexed.
     indexed: Position,
     /// The end of the listing's journal when all changes were indexed.
@@ -373,27 +378,70 @@ impl Partition {
         let listing = records.lock_listing();
         let mut mark = self.mark.clone();
         let changed = changed_records(&listing, &mut mark, |row| {
-            row.latest > self.indexed && belongs(row)
+            row.latest > self.indexed && (belongs(row) || self.originals.contains_key(&row.record))
         });
         if self.entries.len() > 2 * self.compacted_len {
             self.entries
                 .retain(|(_, record)| listing.get_any(*record).is_some());
+            self.originals
+                .retain(|copy, _| listing.get_any(*copy).is_some());
             self.compacted_len = self.entries.len();
         }
         drop(listing);
 
         for (latest, record) in changed {
-            if let Some(alert) = load(records, record)? {
-                let mut items = identity::items_of(&alert);
-                items.extend(identity::listed_ids(&alert));
-                items.extend(identity::stix_ids(&alert.indicators));
-                self.entries
-                    .extend(items.iter().map(|item| (fingerprint(item), record)));
+            match load(records, record)? {
+                Some(alert) if alert.external_id.is_some() => {
+                    self.add(record, &alert);
+                    self.add_copies(records, &alert)?;
+                }
+                // Only its messages lead to a copy whose original has been erased.
+                Some(alert) => {
+                    let messages = CopiedMessages::of(&alert);
+                    self.entries
+                        .extend(messages.ids().map(|id| (fingerprint(&id), record)));
+                }
+                None => {}
+            }
+
+            if let Some(&original) = self.originals.get(&record)
+                && let Some(original) = load(records, original)?
+            {
+                self.add_copies(records, &original)?;
             }
             self.indexed = latest;
         }
 
         self.mark = mark;
+        Ok(())
+    }
+
+    fn add(&mut self, holder: RecordId, alert: &AlertView) {
+        let mut items = identity::items_of(alert);
+        items.extend(identity::listed_ids(alert));
+        items.extend(identity::stix_ids(&alert.indicators));
+        self.entries
+            .extend(items.iter().map(|item| (fingerprint(item), holder)));
+    }
+
+    /// Adds the items of the copies of `original`. A message may reference only the previous one, which a copy has received.
+    fn add_copies(
+        &mut self,
+        records: &VisibleRecords<'_>,
+        original: &AlertView,
+    ) -> anyhow::Result<()> {
+        if original.status != AlertStatus::Superseded {
+            return Ok(());
+        }
+
+        let (views, snapshot) = records.unchecked_store()?;
+        for mut copy in later_versions(views, &snapshot, original.owner, original.id)? {
+            copy.inline_parts(views.part_views(&snapshot, &copy)?);
+            copy.external_id.clone_from(&original.external_id);
+            self.originals.insert(copy.id, original.id);
+            self.add(original.id, &copy);
+        }
+
         Ok(())
     }
 
@@ -425,6 +473,12 @@ fn changed_records(
 pub(super) fn is_imported(row: &ListRow, member: MemberCode) -> bool {
     let summary = &row.summary;
     summary.alert_kind.is_some() && summary.item.is_some() && summary.owner == member
+}
+
+/// Returns whether `row` can be a readdressed copy of a CAP warning, which has its messages in the timeline.
+fn may_be_copied_warning(row: &ListRow, member: MemberCode) -> bool {
+    let summary = &row.summary;
+    summary.owner == member && is_warning(row) && summary.contents.has_annotations
 }
 
 fn is_warning(row: &ListRow) -> bool {

@@ -33,9 +33,12 @@ async fn import_file(site: &Site, file: &str, to: Option<&str>, unlabelled_tlp: 
         unlabelled_tlp,
         ..ImportDefaults::default()
     };
+    import_as(site, file, Format::Misp, &defaults).await;
+}
 
+pub(crate) async fn import_as(site: &Site, file: &str, format: Format, defaults: &ImportDefaults) {
     let mut report = ImportReport::default();
-    let items = import(file.as_bytes(), Format::Misp, &defaults);
+    let items = import(file.as_bytes(), format, defaults);
     let request = ImportRequest {
         items: items
             .filter_map(|item| admit(item, Tlp::Red, &mut report))

@@ -8,6 +8,7 @@
 mod beliefs;
 mod bulletins;
 mod calls;
+mod chains;
 mod checks;
 mod disclosure;
 mod endings;

@@ -281,6 +281,38 @@ impl<'a> Lineage<'a> {
     }
 }
 
+/// The messages of a readdressed copy. It has no external ID, so their sender is unknown.
+pub struct CopiedMessages<'a>(Vec<Message<'a>>);
+
+impl<'a> CopiedMessages<'a> {
+    /// Returns the messages in the timeline of `copy`.
+    #[must_use]
+    pub fn of(copy: &'a AlertView) -> CopiedMessages<'a> {
+        let entries = copy.timeline.iter();
+        CopiedMessages(entries.filter_map(|it| Message::parse(it)).collect())
+    }
+
+    /// Returns the external IDs of the messages, [without a sender](Self::without_sender).
+    pub fn ids(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|it| format!("cap:|{}", it.identifier()))
+    }
+
+    /// Returns the external ID `id` of a message with an empty sender, which no message has.
+    #[must_use]
+    pub fn without_sender(id: &str) -> Option<String> {
+        let (_, identifier) = id.split_once('|')?;
+        Some(format!("cap:|{identifier}"))
+    }
+
+    /// Returns the external ID that the original has, if its sender is that of `message`.
+    #[must_use]
+    pub fn original_id(&self, message: &Lineage<'_>) -> Option<String> {
+        let warnings = self.0.iter().filter(|it| it.role == Role::Warning);
+        let first = warnings.min_by_key(|it| it.at)?;
+        Some(format!("{}|{}", message.sender, first.part))
+    }
+}
+
 /// Returns the identifier of the warning `index` of a message that has `count`. CAP forbids commas in identifiers.
 pub(super) fn part_identifier(identifier: &str, index: usize, count: usize) -> String {
     match count {

@@ -182,10 +182,14 @@ impl Planner<'_> {
             });
         }
 
-        // An update without `info` stands for the messages that it references.
-        let (mut links, mut relatives): (Vec<_>, Vec<_>) = relatives
-            .into_iter()
-            .partition(|it| it.lineage.is_empty_update());
+        // An update without `info` stands for the messages that it references. So does one that was skipped as if the
+        // warning had been replaced, when a readdressed copy continues it.
+        let has_copy = relatives
+            .iter()
+            .any(|it| self.origins.contains_key(&it.alert.id));
+        let (mut links, mut relatives): (Vec<_>, Vec<_>) = relatives.into_iter().partition(|it| {
+            it.lineage.is_empty_update() || (has_copy && is_note_of_replaced_warning(it.alert))
+        });
         let others = links.iter().filter(|it| !it.has_applied(message));
         let empty_updates = Vec::from_iter(others.map(|it| it.lineage.clone()));
         let mut message = message.clone();
@@ -203,7 +207,7 @@ impl Planner<'_> {
         }
 
         // The readers of a warning must not learn of a restricted update.
-        links.retain(|it| !it.lineage.is_restricted_update());
+        links.retain(|it| it.lineage.is_empty_update() && !it.lineage.is_restricted_update());
         for link in links.iter().filter(|it| it.follows(&message)) {
             record_empty_update(&mut draft, &link.lineage, &link.alert.handling);
         }
@@ -530,6 +534,11 @@ impl Planner<'_> {
     fn is_erased(&self, message: &Lineage<'_>) -> bool {
         message.ids().any(|id| self.erased.contains(&id))
     }
+}
+
+/// Returns whether `alert` records an update that was [skipped](Planner::skip) because its warning was superseded.
+pub(in crate::import) fn is_note_of_replaced_warning(alert: &AlertView) -> bool {
+    alert.kind == AlertKind::Note && alert.status == AlertStatus::Superseded
 }
 
 fn has_same_event(alert: &AlertView, draft: &AlertDraft) -> bool {
