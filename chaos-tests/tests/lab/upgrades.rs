@@ -1,9 +1,14 @@
 //! A rolling upgrade to a version with a larger schema. A debug build stands in for the older version.
 
+mod desk;
+mod documents;
+mod false_pages;
 mod fixtures;
+mod gateways;
 mod load;
 mod previous_release;
 mod receivers;
+mod release;
 
 use std::process::Command;
 

@@ -4,10 +4,10 @@
 //! `make chaos BASE=COMMIT` runs this test.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::{run, source_path, tools_dir};
@@ -15,16 +15,13 @@ use chaos_tests::lab::feed_consumers::Firewall;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
 use chaos_tests::lab::{Client, Lab, LabConfig, Start, Topology, binary, elements, text};
-use chaos_tests::prerequisites::skip;
 use serde_json::{Value, json};
 
 use super::load::{Load, SEALED, Written, routine};
 use super::receivers::{Receivers, SINKS, add_webhook};
+use super::release::{Release, previous_binary};
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 use crate::sources::server::Server;
-
-/// The variable that names the binary of the previous release.
-const PREVIOUS_VARIABLE: &str = "VATRA_PREVIOUS_BIN";
 
 const UA: [usize; 3] = [0, 1, 2];
 const LT: usize = 3;
@@ -170,58 +167,6 @@ fn sibling_without_a_record_of_outages_stays_healthy_and_is_named() -> Result<()
     assert_eq!(lab.client(1).finding("site-format")?, None);
     assert!(!lab.node(1).log()?.contains("rejected frame"));
     Ok(())
-}
-
-/// Returns the binary of the previous release, or skips the test.
-fn previous_binary() -> Option<PathBuf> {
-    let binary = env::var_os(PREVIOUS_VARIABLE);
-    if binary.is_none() {
-        skip(format_args!(
-            "{PREVIOUS_VARIABLE} is not set; run `make chaos BASE=COMMIT`"
-        ));
-    }
-
-    binary.map(PathBuf::from)
-}
-
-struct Release {
-    binary: PathBuf,
-    /// The version and the commit, such as `0.1.0+1acdab79`.
-    version: String,
-    /// The directory that contains its `clients/python`.
-    tree: PathBuf,
-}
-
-impl Release {
-    fn new(binary: PathBuf) -> Result<Release> {
-        let output = run(Command::new(&binary).arg("--version"))?;
-        let version = output.trim().trim_start_matches("vatra ").to_owned();
-        Ok(Release {
-            binary,
-            version,
-            tree: source_path(".."),
-        })
-    }
-
-    /// Copies the release's Python client from the Git history into the directory `tree`, and uses it from then on.
-    fn extract_python_client(&mut self, tree: &Path) -> Result<()> {
-        tree.clone_into(&mut self.tree);
-
-        let (_, commit) = self
-            .version
-            .split_once('+')
-            .context("the version names no commit")?;
-        let archive = self.tree.join("client.tar");
-        run(Command::new("git")
-            .args(["archive", commit, "clients/python", "-o"])
-            .arg(&archive)
-            .current_dir(source_path("..")))?;
-        run(Command::new("tar")
-            .arg("-xf")
-            .arg(archive)
-            .current_dir(&self.tree))
-        .map(drop)
-    }
 }
 
 struct Federation {
