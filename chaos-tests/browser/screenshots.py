@@ -13,7 +13,7 @@ from desk import Desk
 
 # The pages that are shown during the partition: name, height, and an element that appears when the page has loaded.
 PAGES = [
-    ("mesh", 720, "main tbody tr"),
+    ("mesh", 530, "main tbody tr"),
     ("roster", 660, ".contacts li"),
     ("handover", 660, ".handover li"),
     ("board", 600, "tr[data-id]"),
@@ -72,7 +72,7 @@ def capture_sealed(desk, directory):
 
 
 def capture(demo, desk, directory):
-    desk.resize(1366, 450)
+    desk.resize(1366, 540)
     desk.browser.get(play_until(demo, 3))
     desk.find("tr[data-id]", "Second wiper")
     desk.find(".attention", "+380")
