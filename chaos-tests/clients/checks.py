@@ -14,6 +14,7 @@ BEYOND_SCHEMAS = (
     "is a duplicate of ",  # elements with the same key
     "is before ",  # an end time before its start time
     "is not a known time zone",
+    "encoding is not known",
     "and cannot be assigned",  # the enum value that only a view has
     "in the future",  # depends on the node's clock
     " bytes, but must have 1 to ",  # x-max-bytes; maxLength counts characters
@@ -38,6 +39,11 @@ BEYOND_SCHEMAS = (
     "cannot be stricter than green",
     "seq or from is required",
     "log is required",
+    "text is missing",  # either text or file
+    "file cannot be combined with text",
+    "versions cannot be combined with restricted",
+    "since must be before the end of the period",
+    " cannot be imported: ",  # the content of a file, and its sheets and columns
     "does not match the id in the path",
     "is not a member of this federation",  # the addressee of a comment
     "is not a complete vCard",
@@ -80,9 +86,18 @@ def accepts_valid_requests(ctx, response, case):
 
 @schemathesis.check
 def rejects_invalid_requests(ctx, response, case):
-    """Checks that a request that violates the schema is rejected. An import rejects single items, in its report."""
+    """Checks that a request that violates the schema is rejected.
+
+    An import and the comparison of a site reject single items, in their reports.
+    """
     is_import_report = case.path == "/api/v1/imports" and response.status_code == 200
     if is_import_report and response.json()["rejected"] > 0:
+        return None
+
+    is_site_diff = case.path == "/api/v1/site/diff" and response.status_code == 200
+    if is_site_diff and any(
+        it["state"] == "invalid" for it in response.json()["items"]
+    ):
         return None
 
     return negative_data_rejection(ctx, response, case)

@@ -205,10 +205,16 @@ text_scalars! {
     ExerciseName: "Exercise name", |_| filter_schema("exercise");
     SectorList: "", |_| json!({"type": "string", "pattern": filter_schema("sector")["pattern"]});
     ReaderList: "", |_| ReaderList::pattern_schema();
-    SourceName: "Source name",
-        |_| json!({"type": "string", "maxLength": SOURCE_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$"});
-    SubscriptionName: "Subscription name",
-        |_| json!({"type": "string", "minLength": 1, "maxLength": SUBSCRIPTION_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"});
+    SourceName: "Source name", |_| source_name_schema();
+    SubscriptionName: "Subscription name", |_| subscription_name_schema();
+}
+
+pub(crate) fn source_name_schema() -> Value {
+    json!({"type": "string", "maxLength": SOURCE_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$"})
+}
+
+pub(crate) fn subscription_name_schema() -> Value {
+    json!({"type": "string", "minLength": 1, "maxLength": SUBSCRIPTION_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"})
 }
 
 impl SectorList {

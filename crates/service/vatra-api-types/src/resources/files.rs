@@ -13,11 +13,11 @@ use super::bundles::{from_base64, to_base64};
 pub struct UploadedFile {
     /// The bytes of the file, in base64.
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
-    #[schemars(with = "String", extend("contentEncoding" = "base64"))]
+    #[schemars(with = "String", extend("contentEncoding" = "base64", "format" = "byte"))]
     pub content: Vec<u8>,
     /// Name of the file. A TLP label in it restricts the content.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 255))]
+    #[schemars(length(max = UploadedFile::NAME_CHARS_MAX))]
     pub name: Option<String>,
     /// Encoding of a text file without a byte order mark, such as `windows-1251`. Defaults to UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -28,6 +28,11 @@ pub struct UploadedFile {
     /// Meanings of the columns of a table, by heading. They override those that the node recognises.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, String>,
+}
+
+impl UploadedFile {
+    /// Maximum length of the name, in characters.
+    pub const NAME_CHARS_MAX: usize = 255;
 }
 
 /// A file whose sheets and columns are to be listed.

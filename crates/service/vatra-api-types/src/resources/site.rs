@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::parameters::{source_name_schema, subscription_name_schema};
 use crate::{Problem, SourceConfig, SubscriptionRequest};
 
 /// The kind of an entry of a site. Sinks and subscriptions share one namespace, and sources have their own.
@@ -51,8 +52,10 @@ impl fmt::Display for SiteEntryKind {
 #[serde(default, deny_unknown_fields)]
 pub struct SiteDeclaration {
     /// Sinks and subscriptions, by name. `from_start` and `replace` are not compared.
+    #[schemars(extend("propertyNames" = subscription_name_schema()))]
     pub subscriptions: BTreeMap<String, SubscriptionRequest>,
     /// Sources, by name.
+    #[schemars(extend("propertyNames" = source_name_schema()))]
     pub sources: BTreeMap<String, SourceConfig>,
 }
 

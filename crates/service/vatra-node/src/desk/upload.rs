@@ -25,6 +25,12 @@ impl Upload {
         text: Option<String>,
         file: Option<UploadedFile>,
     ) -> Result<Upload, FieldError> {
+        let name = file.as_ref().and_then(|file| file.name.as_deref());
+        if name.is_some_and(|name| name.chars().count() > UploadedFile::NAME_CHARS_MAX) {
+            let problem = format!("has more than {} characters", UploadedFile::NAME_CHARS_MAX);
+            return Err(FieldError::new("file.name", problem, "shorten the name"));
+        }
+
         match (text, file) {
             (Some(text), None) => Ok(Upload {
                 bytes: text.into_bytes(),
