@@ -260,7 +260,7 @@ CONF
   apply --set 'siteFile=[source.absent]'
   wait_until prints declared-missing in_pod kyiv-1 doctor
   apply
-  for node in "${nodes[@]}"; do wait_until prints '^HEALTHY' in_pod "$node" status; done
+  for node in "${nodes[@]}"; do wait_until is_healthy "$node"; done
 }
 
 reject_invalid_values() {
