@@ -42,6 +42,7 @@ for crate in "${crates[@]}"; do
     # A core needs a simulated world around it.
     vatra-core) mutate "$crate" "$crate" --cargo-arg={--package=vatra-sim,--test=guards} ;;
     vatra-record) mutate "$crate" "$crate" --cargo-arg={--lib,--test=record} ;;
+    vatra-formats) mutate "$crate" "$crate" --cargo-arg=--lib -- -- label:: blocklist:: ;;
     # The call list needs whole nodes, whose other tests would take too long for each mutant.
     vatra-node)
       mutate "$crate" "$crate" --cargo-arg=--lib --exclude '**/desk/**'

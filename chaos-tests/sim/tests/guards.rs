@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vatra_core::ReaddressParams;
-use vatra_core::local::{CallOptions, LocalError, LocalOp};
+use vatra_core::local::{CallOptions, LocalError, LocalOp, UpsertOptions};
+use vatra_core::{ReaddressParams, WITHHELD};
 use vatra_protocol::charter::Retention;
 use vatra_protocol::erasure::{ChangeRef, Statement, authorise_deletion};
 use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
@@ -16,6 +16,7 @@ use vatra_replica::Input;
 use vatra_schema::change::Initiator;
 use vatra_schema::draft::AlertPatch;
 use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::AlertView;
 use vatra_seal::Readers;
 use vatra_sim::{Setup, World};
 
@@ -94,6 +95,64 @@ impl Fixture {
             create.initiator = Initiator::Person;
         }
         self.call(OWNER, op)
+    }
+
+    /// Imports the version of one item that its source had on `day`. Returns the fields that an alert has not taken.
+    fn poll(&mut self, day: u64, fields: &Value, options: UpsertOptions) -> Vec<String> {
+        let mut fields = fields.clone();
+        fields["external_id"] = json!("item");
+        fields["source_modified"] = json!(WallMs(day * 86_400_000));
+        let LocalOp::Create {
+            create,
+            parts,
+            class,
+        } = self.create_op(&fields)
+        else {
+            unreachable!("the operation is a create");
+        };
+
+        let op = LocalOp::Upsert {
+            create,
+            parts,
+            class,
+            options,
+        };
+        self.0.call_one(OWNER, op).unwrap().kept_fields
+    }
+
+    /// Imports the first version of that item, and returns its alert.
+    fn first_poll(&mut self, fields: &Value) -> RecordId {
+        let mut fields = fields.clone();
+        fields["external_id"] = json!("item");
+        fields["source_modified"] = json!(WallMs(86_400_000));
+        self.import(&fields).unwrap()
+    }
+
+    /// Readdresses `record` to the first `readers` members, or to everybody, as an operator does. Returns the copy.
+    fn readdress(&mut self, record: RecordId, readers: Option<usize>, tlp: Tlp) -> RecordId {
+        let audience = readers.map(|count| {
+            let members = (0..count).map(|node| self.0.core(node).member());
+            Audience::try_from(Vec::from_iter(members)).unwrap()
+        });
+        let request = ReaddressParams {
+            audience,
+            tlp: Some(tlp),
+            reason: None,
+            is_dry_run: false,
+        };
+        let options = CallOptions {
+            may_widen: true,
+            ..CallOptions::with_clearance(Tlp::Red)
+        };
+
+        let ops = vec![LocalOp::Readdress { record, request }];
+        let written = self.0.call_with(OWNER, ops, options).remove(0);
+        written.unwrap().record
+    }
+
+    fn alert(&self, record: RecordId) -> AlertView {
+        let view = self.0.view(OWNER, record).unwrap();
+        view.as_alert().unwrap().clone()
     }
 
     fn resolve(&mut self, record: RecordId) {
@@ -282,6 +341,108 @@ fn only_the_owner_readdresses_and_only_its_operator_widens_disclosure() {
         };
         assert_eq!(refusal.as_deref(), refused_field, "{audience:?}, {tlp:?}");
     }
+}
+
+#[test]
+fn copy_gets_news_from_its_source_only_if_every_reader_may_have_it() {
+    use Tlp::{Amber, Green, Red};
+
+    for (readers, first_label, source_label, has_news, label) in [
+        (Some(1), Amber, Amber, true, Amber),
+        (Some(2), Red, Amber, true, Red),
+        (Some(1), Amber, Red, true, Red),
+        (Some(3), Amber, Amber, false, Amber),
+        (Some(3), Amber, Red, false, Red),
+        (Some(2), Green, Red, false, Green),
+        (None, Green, Amber, false, Green),
+    ] {
+        let case = format!("{readers:?}, {first_label}, {source_label}");
+        let mut fixture = Fixture::with_members(3);
+        let original = fixture.first_poll(&json!({"tlp": "amber", "audience": ["M00", "M01"]}));
+        let copy = fixture.readdress(original, readers, first_label);
+
+        let news = json!({"title": "News", "tlp": source_label, "audience": ["M00", "M01"]});
+        let kept = fixture.poll(2, &news, UpsertOptions::default());
+
+        let copy = fixture.alert(copy);
+        assert_eq!(copy.title == "News", has_news, "{case}");
+        assert_eq!(kept.iter().any(|it| it == WITHHELD), !has_news, "{case}");
+        assert_eq!(copy.tlp, label, "{case}");
+        assert!(fixture.alert(original).tlp >= source_label, "{case}");
+    }
+}
+
+#[test]
+fn stricter_label_of_a_source_reaches_every_version_that_was_not_released() {
+    for (label, expected) in [(Tlp::Amber, Tlp::Red), (Tlp::Green, Tlp::Green)] {
+        let mut fixture = Fixture::with_members(3);
+        let original = fixture.first_poll(&json!({"tlp": "amber", "audience": ["M00"]}));
+        let first_copy = fixture.readdress(original, Some(2), label);
+        let second_copy = fixture.readdress(first_copy, Some(3), Tlp::Green);
+
+        let version = json!({"tlp": "red", "audience": ["M00"]});
+        fixture.poll(2, &version, UpsertOptions::default());
+
+        let labels = [original, first_copy, second_copy].map(|id| fixture.alert(id).tlp);
+        assert_eq!(labels, [Tlp::Red, expected, Tlp::Green]);
+    }
+}
+
+#[test]
+fn copy_for_more_readers_takes_only_what_discloses_nothing() {
+    let domain = |name: &str| json!({"type": "domain", "value": format!("{name}.example")});
+
+    for has_message_timeline in [false, true] {
+        let mut fixture = Fixture::new();
+        let indicators = [domain("kept"), domain("removed")];
+        let original = fixture.first_poll(&json!({"audience": ["M00"], "indicators": indicators}));
+        let copy = fixture.readdress(original, None, Tlp::Green);
+
+        let expires = fixture.wall_clock().plus(3_600_000);
+        let version = json!({
+            "title": "News", "audience": ["M00"], "expires": expires, "indicators": [domain("kept"), domain("added")],
+            "classification": ["source-label:clear", "secret"], "timeline": [{"at": WallMs(1_000), "text": "Update"}],
+        });
+        let options = UpsertOptions {
+            has_message_timeline,
+            ..UpsertOptions::default()
+        };
+        fixture.poll(2, &version, options);
+
+        let copy = fixture.alert(copy);
+        let values = Vec::from_iter(copy.indicators.iter().map(|it| it.value.as_deref()));
+        assert_eq!(values, [Some("kept.example")]);
+        assert_eq!((copy.title.as_str(), copy.expires), ("Grid", Some(expires)));
+        assert_eq!(copy.classification, ["source-label:clear"]);
+        let has_update = copy.timeline.iter().any(|it| it.text == "Update");
+        assert_eq!(has_update, has_message_timeline);
+    }
+}
+
+#[test]
+fn copy_keeps_a_persons_edit_and_gets_no_news_without_its_original() {
+    let mut fixture = Fixture::new();
+    let original = fixture.first_poll(&json!({}));
+    let record = fixture.readdress(original, Some(1), Tlp::Green);
+    let patch = Box::new(AlertPatch::from_json(br#"{"title": "Edited"}"#).unwrap());
+    fixture
+        .call(OWNER, LocalOp::PatchAlert { record, patch })
+        .unwrap();
+
+    let version = json!({"title": "News", "instruction": "First"});
+    let kept = fixture.poll(2, &version, UpsertOptions::default());
+    assert_eq!(kept, ["title"]);
+
+    fixture.0.erase(OWNER, original);
+    let version = json!({"title": "News", "instruction": "First", "event": "Second"});
+    fixture.poll(3, &version, UpsertOptions::default());
+
+    let copy = fixture.alert(record);
+    assert_eq!(copy.title, "Edited");
+    assert_eq!(
+        (copy.instruction.as_deref(), copy.event),
+        (Some("First"), None)
+    );
 }
 
 #[test]

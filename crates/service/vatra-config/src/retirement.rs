@@ -106,7 +106,51 @@ impl<'a> Inheritance<'a> {
 
 #[cfg(test)]
 mod tests {
+    use vatra_protocol::charter::OwnRevocation;
+
     use super::*;
+    use crate::keys::{Key, KeyKind};
+    use crate::{NodeConfig, PeerDiscovery, testing};
+
+    #[test]
+    fn key_is_retired_only_while_all_revocations_by_its_member_say_so() {
+        let home = tempfile::tempdir().unwrap();
+        let lab = home.path().join("lab");
+        let dirs = testing::lab(&lab, &["UA", "LT"], 4100, PeerDiscovery::Charter);
+        let config = NodeConfig::load(&dirs[0]).unwrap();
+        let mut charter = Charter::clone(&config.charter);
+
+        let [key, unrelated] = [NodeKey([1; 32]), NodeKey([2; 32])];
+        let token = Inheritance::of("admin").token_after(key);
+        let sink = Inheritance::of(&token);
+        assert!(!is_retired(&charter, config.member, key));
+
+        for (signer, revoked, has_mark, stays_retired) in [
+            ("ua", key, true, true),
+            ("ua", unrelated, false, true),
+            ("lt", key, false, true),
+            ("ua", key, false, false),
+        ] {
+            let mut revocation = Revocation {
+                key: revoked,
+                name: "node".to_owned(),
+                only_of: None,
+                cutoff: Cutoff::default(),
+            };
+            if has_mark {
+                mark(&mut revocation);
+            }
+
+            let root = Key::load(&testing::root_key(&lab, signer), KeyKind::Root).unwrap();
+            let member = signer.to_uppercase().parse().unwrap();
+            let founding = charter.founding_hash();
+            let signed = OwnRevocation::sign(founding, member, revocation, &root.secret());
+            assert!(charter.revoke(signed.unwrap()).unwrap());
+
+            assert_eq!(is_retired(&charter, config.member, key), stays_retired);
+            assert_eq!(sink.has_stolen_key(&charter, config.member), !stays_retired);
+        }
+    }
 
     #[test]
     fn full_inheritance_keeps_the_creator_and_the_latest_heirs() {

@@ -135,8 +135,61 @@ pub(crate) fn root_secret(root: &Key) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
+
     use super::*;
-    use crate::keys::{KeyKind, write_new};
+    use crate::backup_keys::{BackupIdentities, BackupRecipients};
+    use crate::keys::{KeyKind, Purpose, write_new};
+    use crate::{NodeConfig, PeerDiscovery, testing};
+
+    #[test]
+    fn recipient_needs_the_signature_of_the_members_root_key() {
+        let home = tempfile::tempdir().unwrap();
+        let lab = home.path().join("lab");
+        let dirs = testing::lab(&lab, &["UA", "LT"], 4100, PeerDiscovery::Charter);
+        let config = NodeConfig::load(&dirs[0]).unwrap();
+        let is_accepted =
+            |text: &str| RootRecipient::parse(text, &config.charter, config.member).is_ok();
+
+        let [own, foreign] = ["ua", "lt"].map(|member| {
+            let root = Key::load(&testing::root_key(&lab, member), KeyKind::Root).unwrap();
+            RootRecipient::of(&root).to_string()
+        });
+        assert!(is_accepted(&own));
+        assert!(!is_accepted(&foreign));
+
+        for (part, replacement) in own.split(' ').zip(foreign.split(' ')) {
+            assert!(!is_accepted(&own.replace(part, replacement)));
+        }
+    }
+
+    #[test]
+    fn only_the_members_root_key_opens_a_backup_of_either_kind() {
+        let [root, stranger] = [(); 2].map(|()| Key::random(KeyKind::Root, Purpose::Lab).unwrap());
+        let node = Key::random(KeyKind::Node, Purpose::Lab).unwrap();
+
+        for recipients in [
+            BackupRecipients::PostQuantum(Vec::new()),
+            BackupRecipients::Classic(Vec::new()),
+        ] {
+            let recipient = Some(RootRecipient::of(&root));
+            let mut writer = recipients.encrypt(&node, recipient, Vec::new()).unwrap();
+            writer.write_all(b"backup").unwrap();
+            let file = writer.finish().unwrap();
+
+            let open = |key: &Key| {
+                let mut identities = BackupIdentities::default();
+                identities.add_root(key);
+
+                let mut reader = identities.decrypt(file.as_slice()).unwrap()?;
+                let mut content = String::new();
+                reader.read_to_string(&mut content).unwrap();
+                Some(content)
+            };
+            assert_eq!(open(&root).as_deref(), Some("backup"));
+            assert_eq!(open(&stranger), None);
+        }
+    }
 
     #[test]
     fn identities_of_a_root_key_never_change() {

@@ -194,6 +194,8 @@ impl Origins {
 #[cfg(test)]
 mod tests {
     use vatra_protocol::charter::{Cutoff, OwnRevocation, Revocation};
+    use vatra_protocol::wire::LogDescriptor;
+    use vatra_protocol::{Head, Incarnation};
 
     use super::*;
     use crate::testing::{LT, UA, founding_charter, member, root};
@@ -215,6 +217,7 @@ mod tests {
         let certificates = [
             certificate(LT, "one", 1, 10),
             certificate(LT, "one", 2, 20),
+            certificate(LT, "one", 8, 20),
             certificate(LT, "one", 3, 30),
             certificate(LT, "one", 4, 40),
             certificate(LT, "two", 5, 50),
@@ -256,5 +259,41 @@ mod tests {
 
         let later = owners.later_keys(NodeKey([2; 32]), WallMs(25));
         assert_eq!(later, [NodeKey([3; 32])].into());
+    }
+
+    #[test]
+    fn later_key_gets_the_rule_that_begins_first() {
+        let logs = [1, 2].map(|key| {
+            let signed = certificate(LT, "one", key, key.into()).sign(&root(LT));
+            let descriptor = LogDescriptor {
+                certificate: signed.unwrap().encode().into(),
+                incarnation: Incarnation(1),
+            };
+            let log = LogId::derive(member(LT), &NodeKey([key; 32]), Incarnation(1));
+            let head = Head::EMPTY;
+            (log, LogRow { descriptor, head })
+        });
+        let [earlier, later] = [1, 2].map(|key| QuarantinedOrigin::Node(NodeKey([key; 32])));
+        let rule = |since| QuarantineRule {
+            is_active: true,
+            since: WallMs(since),
+            by: "admin".to_owned(),
+            ..QuarantineRule::default()
+        };
+        let trust = Trust::new(founding_charter());
+
+        for (own_since, expected) in [
+            (None, (100, DERIVED_BY)),
+            (Some(101), (100, DERIVED_BY)),
+            (Some(100), (100, "admin")),
+            (Some(99), (99, "admin")),
+        ] {
+            let mut rules = QuarantineRules::from([(earlier, rule(100))]);
+            rules.extend(own_since.map(|since| (later, rule(since))));
+
+            let extended = Origins::default().extend_to_later_keys(&rules, &trust, &logs);
+            let applied = &extended.0[&later];
+            assert_eq!((applied.since.0, applied.by.as_str()), expected);
+        }
     }
 }

@@ -148,6 +148,8 @@ fn chat_disarms_markup_and_keeps_prose() {
         ),
         ("http:/a%2Eb zoom:(1)", "http：/a%2Eb zoom：(1)"),
         ("3fff:0:100::7 :warning:", "3fff：0:100：：7 ：warning:"),
+        ("port 80:http", "port 80：http"),
+        ("a\u{2028}b\u{1c}c", "a b c"),
         ("a\u{202e}b", "a＼u{202e}b"),
         (
             "TLP:GREEN Note: block bad[.]example by 14:00",
@@ -159,4 +161,19 @@ fn chat_disarms_markup_and_keeps_prose() {
 
     let long = chat(&"я".repeat(2 * CHAT_CHARS_MAX));
     assert_eq!(long.chars().count(), CHAT_CHARS_MAX + 1);
+}
+
+#[test]
+fn page_and_mail_keep_the_lines_and_tabs_of_a_text() {
+    let text = "a\tb\r\nc\u{2028}d\u{1b}";
+    assert_eq!(page_lines("Title: ", text), "Title: a\tb\n> c\n> d\\u{1b}");
+    assert_eq!(plain_text(text), "a\tb\nc\nd\\u{1b}");
+}
+
+#[test]
+fn label_of_an_encoded_subject_stays_readable() {
+    assert_eq!(
+        encode_subject("TLP:RED =?a b"),
+        "TLP:RED\r\n =?utf-8?b?PT9hIGI=?="
+    );
 }

@@ -690,3 +690,28 @@ fn resolved_address_unblocks_itself_and_its_networks_under_any_label() {
     let exempt = Some(Reason::SiteService);
     assert_eq!(reasons, [exempt.clone(), exempt, None]);
 }
+
+#[test]
+fn false_positive_unblocks_its_value_only_in_its_realm_and_up_to_its_label() {
+    let mut alert = alert(1, json!(typed("ip", &["198.51.100.7"])));
+    alert.tlp = Tlp::Amber;
+    let value = ValueSet::parse_entry("198.51.100.7").unwrap();
+    let policy = Arc::new(Policy::default());
+    let segments = index(&policy, std::slice::from_ref(&alert), NOW);
+
+    for (clearance, is_exercise, reason) in [
+        (Tlp::Amber, false, Some(Reason::FalsePositive)),
+        (Tlp::Green, false, None),
+        (Tlp::Amber, true, None),
+    ] {
+        let report = Exemption::FalsePositive {
+            value: value.clone(),
+            clearance,
+            is_exercise,
+        };
+        let readership = Readership::with_clearance(Tlp::Red);
+        let selection = Selection::new(policy.clone(), &segments, [&report], readership);
+        let decision = selection.decision(0, alert.id, &value).unwrap();
+        assert_eq!(decision.reason, reason, "{report:?}");
+    }
+}

@@ -182,3 +182,10 @@ fn quoted_secret_is_removed_from_a_message() {
         "to names a value that is not shown, which is not in sinks.allow"
     );
 }
+
+#[test]
+fn public_value_stays_in_a_message() {
+    let fields = Fields(json!({"subject": "alerts"}));
+    let message = "subject names alerts, which is not in sinks.allow";
+    assert_eq!(fields.without_secrets("subject", message), message);
+}
