@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::lab::feed_consumers::Firewall;
-use chaos_tests::lab::{Client, Lab, LabConfig, binary, elements, text};
+use chaos_tests::lab::{Client, binary, elements, text};
 use serde_json::{Value, json};
 
 use super::desk::{Desk, MARKER, Received, acknowledge};
@@ -76,13 +76,7 @@ struct Federation<'a> {
 impl<'a> Federation<'a> {
     /// Starts the nodes with `release`, and leaves each desk with open pages of many kinds.
     fn found(release: &'a Release) -> Result<Federation<'a>> {
-        let mut config = LabConfig::of(&["UA", "LT", "PL"]).with_site_size(UA.len());
-        config.binary = Some(release.binary.clone());
-        let mut lab = Lab::new(&config)?;
-        for node in NODES {
-            lab.start(node)?;
-        }
-        let site = SiteLab::form_group(lab, UA.len())?;
+        let site = release.start_federation(UA.len(), &NODES)?;
 
         let mut federation = Federation {
             desks: [Desk::add(&site, &UA, "UA")?, Desk::add(&site, &[LT], "LT")?],

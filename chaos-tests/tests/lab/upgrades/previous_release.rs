@@ -189,13 +189,7 @@ struct Federation {
 
 impl Federation {
     fn found(release: &Release, python: PathBuf) -> Result<Federation> {
-        let mut config = LabConfig::of(&["UA", "LT", "PL"]).with_site_size(UA.len());
-        config.binary = Some(release.binary.clone());
-        let mut lab = Lab::new(&config)?;
-        for node in NODES {
-            lab.start(node)?;
-        }
-        let site = SiteLab::form_group(lab, UA.len())?;
+        let site = release.start_federation(UA.len(), &NODES)?;
 
         let uncleared = site.token_on(&UA, "desk", "operator", "green")?;
         site.run(0, "subscription add tickets --for desk")?;

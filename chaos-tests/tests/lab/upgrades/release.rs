@@ -6,7 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use chaos_tests::clients::{run, source_path};
+use chaos_tests::lab::{Lab, LabConfig};
 use chaos_tests::prerequisites::skip;
+
+use crate::site_lab::SiteLab;
 
 /// The variable that names the binary of the previous release.
 const PREVIOUS_VARIABLE: &str = "VATRA_PREVIOUS_BIN";
@@ -40,6 +43,18 @@ impl Release {
             version,
             tree: source_path(".."),
         })
+    }
+
+    /// Founds UA, LT and PL with this release, starts `nodes`, and waits until those of UA have formed their site.
+    pub(super) fn start_federation(&self, site_size: usize, nodes: &[usize]) -> Result<SiteLab> {
+        let mut config = LabConfig::of(&["UA", "LT", "PL"]).with_site_size(site_size);
+        config.binary = Some(self.binary.clone());
+        let mut lab = Lab::new(&config)?;
+        for &node in nodes {
+            lab.start(node)?;
+        }
+
+        SiteLab::form_group(lab, site_size)
     }
 
     /// Copies the release's Python client from the Git history into the directory `tree`, and uses it from then on.

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, FindingCode};
+use vatra_node::NodeHandle;
 use vatra_node::delivery::SubscriptionAction;
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
@@ -16,6 +17,16 @@ use crate::{advance, in_paused_time};
 /// Time in which a changed page is sent again.
 const PAGE_UPDATE_SECONDS: u64 = 33;
 const NONE: [&str; 0] = [];
+
+pub(crate) async fn acknowledge_all(node: &NodeHandle) {
+    let caller = admin();
+    let attention = node.desk().attention(&caller, Selection::Unacknowledged);
+    let items = attention.await.unwrap().items;
+
+    let seen = items.iter().map(AttentionItem::as_seen).collect();
+    let body = AcknowledgeItemsBody { seen, by: None };
+    node.desk().acknowledge(&caller, body).await.unwrap();
+}
 
 /// The desk of UA with one pager. LT is the author.
 pub(crate) struct Desk {
@@ -68,14 +79,7 @@ impl Desk {
     }
 
     pub(crate) async fn acknowledge_all(&mut self) {
-        let node = &self.federation.running_nodes()[0];
-        let caller = admin();
-        let attention = node.desk().attention(&caller, Selection::Unacknowledged);
-        let items = attention.await.unwrap().items;
-
-        let seen = items.iter().map(AttentionItem::as_seen).collect();
-        let body = AcknowledgeItemsBody { seen, by: None };
-        node.desk().acknowledge(&caller, body).await.unwrap();
+        acknowledge_all(&self.federation.running_nodes()[0]).await;
         self.expect_rings(&[]).await;
     }
 

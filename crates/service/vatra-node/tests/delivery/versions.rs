@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_api_types::AttentionKind::{self, Changed, Ended, New};
-use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, ErasedVersions, IfMatch, WriteResult};
+use vatra_api_types::{ErasedVersions, IfMatch, WriteResult};
 use vatra_node::NodeHandle;
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
@@ -15,6 +15,7 @@ use crate::polled::{
     Site, alerts, document, event, id_of, iid_of, notices, report_false_positive, reported_in,
     single, values_of,
 };
+use crate::ringing::acknowledge_all;
 use crate::sources::alone_in_paused_time;
 
 const GREEN: &str = "tlp:green";
@@ -151,16 +152,6 @@ async fn urgent_news(node: &NodeHandle, alert: RecordId) -> Vec<AttentionKind> {
     let mut items = attention.await.unwrap().items;
     items.retain(|item| item.alert == Some(alert) && item.urgent);
     items.iter().map(|item| item.kind).collect()
-}
-
-async fn acknowledge_all(node: &NodeHandle) {
-    let caller = admin();
-    let attention = node.desk().attention(&caller, Selection::Unacknowledged);
-    let items = attention.await.unwrap().items;
-
-    let seen = items.iter().map(AttentionItem::as_seen).collect();
-    let body = AcknowledgeItemsBody { seen, by: None };
-    node.desk().acknowledge(&caller, body).await.unwrap();
 }
 
 #[test]
