@@ -9,6 +9,9 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 # Version 27.1.0 also mutates the fields of every struct in the workspace, whatever the list of guards says.
 install_crate cargo-mutants 25.3.1
+# Unlike `cargo test`, nextest can stop at the first failure.
+install_crate cargo-nextest 0.9.143
+export NEXTEST_PROFILE=mutants
 
 if [ -n "$(git status --porcelain --untracked-files=no)" ]; then
   echo "commit your changes first, because an interrupted run can leave a mutant in the working tree" >&2
@@ -33,7 +36,7 @@ mutate() {
 
   # The two other packages keep the features of the whole workspace, as in `cargo unit`.
   echo "== $name"
-  "${cargo[@]}" mutants --in-place --package "$crate" --output "$out/mutants/$name" \
+  "${cargo[@]}" mutants --in-place --test-tool nextest --package "$crate" --output "$out/mutants/$name" \
     --cargo-arg=--package={vatra,vatra-features} ${MUTANTS_ARGS:-} "$@" || failed+=("$name")
 }
 
@@ -42,7 +45,7 @@ for crate in "${crates[@]}"; do
     # A core needs a simulated world around it.
     vatra-core) mutate "$crate" "$crate" --cargo-arg={--package=vatra-sim,--test=guards} ;;
     vatra-record) mutate "$crate" "$crate" --cargo-arg={--lib,--test=record} ;;
-    vatra-formats) mutate "$crate" "$crate" --cargo-arg=--lib -- -- label:: blocklist:: ;;
+    vatra-formats) mutate "$crate" "$crate" --cargo-arg=--lib -- label:: blocklist:: ;;
     # The call list needs whole nodes, whose other tests would take too long for each mutant.
     vatra-node)
       mutate "$crate" "$crate" --cargo-arg=--lib --exclude '**/desk/**'
