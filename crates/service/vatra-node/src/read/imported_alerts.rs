@@ -342,7 +342,18 @@ impl VisibleRecords<'_> {
             && let Some(external_id) = &alert.external_id
         {
             let snapshot = self.snapshot()?;
-            for copy in current_copies(self.views, &snapshot, alert.owner, alert.id, Some(alert))? {
+            let all_copies = later_versions(self.views, &snapshot, alert.owner, alert.id)?;
+            let replaced = all_copies
+                .iter()
+                .filter(|it| it.status == AlertStatus::Superseded);
+            let replaced = Vec::from_iter(replaced.chain([&**alert]));
+
+            for mut copy in
+                current_copies(self.views, &snapshot, alert.owner, alert.id, Some(alert))?
+            {
+                for earlier in &replaced {
+                    CopiedMessages::inherit(&mut copy, earlier);
+                }
                 versions.extend(self.as_item(copy, external_id)?.map(Arc::new));
             }
         }

@@ -1,17 +1,22 @@
 //! Readdressed warnings whose messages each reference only the one before, which the original has never received.
 
+use anyhow::ensure;
 use serde_json::json;
+use vatra_api_types::IfMatch;
 use vatra_formats::import::cap::Role;
 use vatra_formats::{Format, ImportDefaults};
+use vatra_node::read::Dating;
 use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use crate::endings::import_as;
+use crate::exports::entries;
 use crate::federation::{admin, publish, view};
 use crate::polled::{Site, id_of};
 use crate::sources::alone_in_paused_time;
 use crate::versions::message;
+use crate::{advance, within};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -122,6 +127,47 @@ fn copy_of_a_warning_continues_past_the_updates_that_were_skipped() {
             import(&site, start, latest.max(2) + 1, "Cancel").await;
             let ended = view(&site.node(), copy).await.unwrap();
             assert_eq!(ended["status"], "cancelled", "{numbers:?}");
+        });
+    }
+}
+
+#[test]
+fn copy_continues_past_an_update_that_only_its_original_got_in_a_partition() {
+    for updates in [2..2, 2..3] {
+        alone_in_paused_time(async {
+            let start = ten_minutes_ago();
+            let mut site = Site::start(2, String::new()).await;
+            import(&site, start, 0, "Alert").await;
+            advance(2).await;
+            let original = id_of(&site.current().await);
+
+            site.federation.isolate(1);
+            import(&site, start, 1, "Update").await;
+            let request = serde_json::from_value(json!({"audience": ["LT"]})).unwrap();
+            let (sibling, caller) = (site.federation.node(1), admin());
+            let records = sibling.records();
+            let readdressed =
+                records.readdress_alert(&caller, original, request, IfMatch::default());
+            let copy = readdressed.await.unwrap().written.id;
+
+            site.federation.heal().await;
+            let node = site.node();
+            within(60, || {
+                let mut records = entries(&node, Dating::LastChange).into_iter();
+                ensure!(records.any(|entry| entry.record == copy));
+                Ok(())
+            })
+            .await;
+
+            for number in updates.clone() {
+                import(&site, start, number, "Update").await;
+                let current = site.current().await;
+                assert_eq!(id_of(&current), copy);
+                assert_eq!(current["instruction"], format!("Step {number}."));
+            }
+
+            import(&site, start, updates.end, "Cancel").await;
+            assert_eq!(view(&node, copy).await.unwrap()["status"], "cancelled");
         });
     }
 }

@@ -292,6 +292,22 @@ impl<'a> CopiedMessages<'a> {
         CopiedMessages(entries.filter_map(|it| Message::parse(it)).collect())
     }
 
+    /// Adds to the view `copy` the messages that only its `earlier` version has received, up to the latest that it counts
+    /// as read. A sibling may have imported them while the copy was made, and the next message references them.
+    pub fn inherit(copy: &mut AlertView, earlier: &AlertView) {
+        let sent = copy.source_modified();
+        let is_read = |message: Message<'_>| {
+            Some(message.at) <= sent && message.is_applied() && message.role != Role::Cancellation
+        };
+
+        let known = BTreeSet::from_iter(copy.timeline.iter().map(|it| it.text.as_str()));
+        let mut missing = earlier.timeline.clone();
+        missing.retain(|it| {
+            Message::parse(it).is_some_and(is_read) && !known.contains(it.text.as_str())
+        });
+        copy.timeline.extend(missing);
+    }
+
     /// Returns the external IDs of the messages, [without a sender](Self::without_sender).
     pub fn ids(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|it| format!("cap:|{}", it.identifier()))
