@@ -271,8 +271,13 @@ impl NodeCore {
         }
 
         let mut superseded = self.raise_labels(snapshot, &replaced, tlp, &mut class)?;
-        let writes = patch_writes(ending, class, self.editor(), record, alert, &[])?;
-        superseded.extend(writes.into_iter().flat_map(|writes| writes.own));
+        if let Some(mut writes) = patch_writes(ending, class, self.editor(), record, alert, &[])? {
+            // The desk could not otherwise tell this ending from one by the source.
+            if alert.source().is_some() {
+                self.record_edit(record, alert, false, &mut writes);
+            }
+            superseded.extend(writes.own);
+        }
 
         Ok(Outcome::Writes(Writes {
             kept_fields: left_out,

@@ -40,7 +40,7 @@ pub(super) fn announcements(
     let is_received = alert.owner != subject.own || subject.is_from_own_system();
 
     let mut items = Vec::new();
-    if is_received && subject.knowledge.version.is_none() {
+    if is_received && subject.knowledge.version.is_none() && !subject.is_copy_ended_by_source() {
         // Its item shows the current state, so no change needs another.
         items.extend(lifecycle::arrival(subject));
     } else if is_received || alert.writers.len() > 1 {

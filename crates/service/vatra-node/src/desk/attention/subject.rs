@@ -105,6 +105,19 @@ impl<'a> Subject<'a> {
         writes.iter().any(|write| write.is_imported)
     }
 
+    /// Returns whether the alert is our readdressed copy, and its source has ended it.
+    ///
+    /// A person here has made the copy, so its ending is news to the desk even without an acknowledgement.
+    pub(super) fn is_copy_ended_by_source(&self) -> bool {
+        let alert = self.alert;
+        if alert.owner != self.own || alert.external_id.is_some() || !alert.status.is_terminal() {
+            return false;
+        }
+
+        let last = self.history.changes("status", None).pop();
+        last.is_some_and(|write| write.is_imported)
+    }
+
     /// Returns the end of a key that also changes with the label, the restrictions and the disputes.
     ///
     /// Only a key that needs it has it. Otherwise, an upgrade would repeat every open page.
