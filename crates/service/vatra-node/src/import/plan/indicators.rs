@@ -123,13 +123,37 @@ impl Planner<'_> {
 
         if self.may_disclose(draft, alert) {
             plan.steps.push(replacement(alert, updated));
-        } else {
-            plan.doubts.push(Doubt {
-                alert: alert.clone(),
-                reason: INDICATOR_RESTRICTED,
-            });
+            return;
+        }
+
+        plan.doubts.push(Doubt {
+            alert: alert.clone(),
+            reason: INDICATOR_RESTRICTED,
+        });
+
+        // Like a revocation, the end of an indicator reaches every readdressed copy.
+        if self.origins.contains_key(&alert.id) {
+            let shortened = |new: &Indicator| shortened(stored.get(new.iid.as_str())?, new);
+            let ended = Vec::from_iter(updated.iter().filter_map(shortened));
+            if !ended.is_empty() {
+                plan.steps.push(replacement(alert, ended));
+            }
         }
     }
+}
+
+/// Returns `old` with the earlier end or the ban on blocking of `new`, and nothing else of it, if `new` has either.
+fn shortened(old: &Indicator, new: &Indicator) -> Option<Indicator> {
+    let shortened = Indicator {
+        valid_until: old.valid_until.into_iter().chain(new.valid_until).min(),
+        to_ids: new.to_ids.filter(|to_ids| !to_ids).or(old.to_ids),
+        ..old.clone()
+    };
+
+    (shortened != *old).then_some(Indicator {
+        modified: new.modified,
+        ..shortened
+    })
 }
 
 /// Returns the step that revokes the indicator `id` of `alert` as of `at`, unless that changes nothing.
