@@ -287,6 +287,11 @@ impl NodeCore {
         }
         if let Some(filter) = &mut filter {
             changes.ops.retain(|op| filter.admits(op));
+
+            // The desk must also learn of withheld news in a field that it has edited, as it was asked to.
+            for op in ops.iter().filter(|op| changes.kept.contains(field_of(op))) {
+                filter.note_omission(op);
+            }
         }
 
         let mut parts = Vec::new();

@@ -29,7 +29,7 @@ use vatra_protocol::{Sha256, inline_schema};
 use crate::change::RecordKind;
 pub use ageing::{AlertDates, Recency};
 pub use alert::{AlertView, Contents, ResponseView};
-pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
+pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS, strip_import_notes};
 pub use constituent::{CONSTITUENT_FIELDS, for_constituent};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};

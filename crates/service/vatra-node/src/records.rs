@@ -16,6 +16,7 @@ mod labels;
 mod notes;
 pub mod probes;
 mod publication;
+mod withheld;
 
 use std::sync::Arc;
 

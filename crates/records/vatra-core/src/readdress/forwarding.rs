@@ -9,7 +9,7 @@ use vatra_protocol::{Class, RecordId, WallMs};
 use vatra_schema::alert_elements::SourceState;
 use vatra_schema::change::{Create, IdSeed, Op, TLP, Value};
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::{AlertView, View};
+use vatra_schema::view::{AlertView, View, strip_import_notes};
 use vatra_schema::{Change, RecordKind, foreign};
 use vatra_store::Snapshot;
 
@@ -19,7 +19,7 @@ use super::versions::current_copies;
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::local::{CallOptions, LocalError, UpsertOptions, Writes, check_source, is_exercise};
-use crate::upsert::{Version, revise_for_earlier_onset};
+use crate::upsert::{Version, field_of, revise_for_earlier_onset};
 
 /// The entry among the kept fields of a write that has withheld new content from the readers of a copy.
 pub const WITHHELD: &str = "audience";
@@ -49,35 +49,51 @@ pub(crate) struct CopyFilter {
 impl CopyFilter {
     /// Returns whether the copy takes `op`, and notes its field if not.
     pub(crate) fn admits(&mut self, op: &Op) -> bool {
-        let Some(((field, element), value)) = write_of(op) else {
+        let Some(((field, element), _)) = write_of(op) else {
             return false;
         };
         if [TLP, "status"].contains(&field.as_str()) {
             return true;
         }
 
-        let is_time = TIMES.contains(&field.as_str());
-        let is_local = if is_time {
+        let is_local = if TIMES.contains(&field.as_str()) {
             self.history.is_edited(&field)
         } else {
             self.history.is_local(&field, &element)
         };
-        let discloses_nothing = is_time
-            || (field == "indicators" && value == Value::Null)
-            || (field == "classification" && element.starts_with(SOURCE_LABEL_PREFIX))
-            || (field == "timeline" && self.options.has_message_timeline);
-        let is_withheld = !self.may_disclose && !discloses_nothing;
-        if !is_local && !is_withheld {
+        if !is_local && !self.withholds(op) {
             return true;
         }
 
-        if self.history.is_news(op) {
-            self.kept.insert(field);
-            if is_withheld {
-                self.kept.insert(WITHHELD.to_owned());
-            }
-        }
+        self.note_omission(op);
         false
+    }
+
+    /// Notes the field of `op`, which the copy does not take, if the source has changed it.
+    pub(crate) fn note_omission(&mut self, op: &Op) {
+        if !self.history.is_news(op) {
+            return;
+        }
+
+        self.kept.insert(field_of(op).to_owned());
+        if self.withholds(op) {
+            self.kept.insert(WITHHELD.to_owned());
+        }
+    }
+
+    /// Returns whether `op` would disclose something to a reader who may not have it.
+    fn withholds(&self, op: &Op) -> bool {
+        let Some(((field, element), value)) = write_of(op) else {
+            return true;
+        };
+
+        let discloses_nothing = match field.as_str() {
+            "indicators" => value == Value::Null,
+            "classification" => element.starts_with(SOURCE_LABEL_PREFIX),
+            "timeline" => self.options.has_message_timeline,
+            other => other == TLP || TIMES.contains(&other),
+        };
+        !self.may_disclose && !discloses_nothing
     }
 }
 
@@ -242,9 +258,7 @@ impl NodeCore {
                 *value = Value::Text(label.to_string());
             }
         }
-        if let Some(original) = original {
-            keep_import_notes(&mut create, original, copy);
-        }
+        keep_import_notes(&mut create, copy);
 
         // Without the original, nothing shows which values people have removed, or to which source the copy belongs.
         let may_disclose =
@@ -312,7 +326,7 @@ impl NodeCore {
 /// Gives `create` the body of `copy` if only their import notes differ.
 ///
 /// The notes name each message of a source. In a copy they count as content, so a mere repetition would page its readers.
-fn keep_import_notes(create: &mut Create, original: &AlertView, copy: &AlertView) {
+fn keep_import_notes(create: &mut Create, copy: &AlertView) {
     let Some(current) = copy.body.as_deref() else {
         return;
     };
@@ -323,7 +337,7 @@ fn keep_import_notes(create: &mut Create, original: &AlertView, copy: &AlertView
             value: Value::Text(body),
         } = op
             && field == "body"
-            && original.without_import_notes(body) == original.without_import_notes(current)
+            && strip_import_notes(body) == strip_import_notes(current)
         {
             current.clone_into(body);
         }

@@ -56,6 +56,19 @@ impl Rating {
     }
 }
 
+/// Returns the `body` that an importer has written, without its notes.
+#[must_use]
+pub fn strip_import_notes(body: &str) -> Cow<'_, str> {
+    let Some((before, rest)) = body.rsplit_once(IMPORT_NOTES_HEADING) else {
+        return Cow::Borrowed(body);
+    };
+
+    match rest.split_once("\n\n") {
+        Some((_, after)) => Cow::Owned(format!("{before}{after}")),
+        None => Cow::Borrowed(before.trim_end()),
+    }
+}
+
 impl AlertView {
     /// Returns the attention that the alert demands, whatever its status.
     ///
@@ -165,14 +178,8 @@ impl AlertView {
         if self.external_id.is_none() {
             return Cow::Borrowed(body);
         }
-        let Some((before, rest)) = body.rsplit_once(IMPORT_NOTES_HEADING) else {
-            return Cow::Borrowed(body);
-        };
 
-        match rest.split_once("\n\n") {
-            Some((_, after)) => Cow::Owned(format!("{before}{after}")),
-            None => Cow::Borrowed(before.trim_end()),
-        }
+        strip_import_notes(body)
     }
 
     /// Returns the value of [`AlertView::correction`] that makes a change to this `title` and `body` minor.

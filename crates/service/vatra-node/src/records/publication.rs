@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
-use vatra_core::WITHHELD;
 use vatra_core::local::{LocalOp, UpsertOptions};
 use vatra_formats::identity::is_list;
 use vatra_formats::import::alertmanager;
@@ -18,9 +17,9 @@ use vatra_schema::RecordKind;
 use vatra_schema::change::{Create, IdSeed, Initiator, record_id};
 use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::{AlertKind, Tlp};
-use vatra_schema::view::AttentionLevel;
 
 use super::labels::LabelAudit;
+use super::withheld::{self, SourceVersion};
 use super::{ItemKey, Notice, Records, check_clearance, nonce, probes};
 use crate::context::Queue;
 
@@ -29,9 +28,6 @@ const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Time since its last edit after which a polled list is refreshed when it is delivered unchanged: one day.
 const LIST_REFRESH_AGE_MS: u64 = 24 * 3_600_000;
-
-/// Minimum interval between the notices about one alert that is not urgent and lacks a version of its source: one day.
-const WITHHELD_NOTICE_INTERVAL_MS: u64 = 24 * 3_600_000;
 
 /// Request to create an alert.
 #[derive(Clone, Debug)]
@@ -81,6 +77,7 @@ struct CheckedOp<'a> {
     label_audit: Option<LabelAudit<'a>>,
     /// The requested readers that the alert does not get, because it keeps its audience.
     left_out: Vec<MemberCode>,
+    version: Option<SourceVersion>,
 }
 
 impl Records {
@@ -95,6 +92,7 @@ impl Records {
             op,
             label_audit,
             left_out,
+            version,
         } = self
             .checked_op(caller, alert, &mut CallCache::default())
             .await?;
@@ -111,7 +109,7 @@ impl Records {
             label_audit.end(result.as_ref());
             self.name_laxer_versions(record, &mut result).await;
         }
-        self.report_withheld(caller, &mut result).await;
+        self.report_withheld(caller, version, &mut result).await;
         result
     }
 
@@ -126,7 +124,7 @@ impl Records {
         let mut ops = Vec::with_capacity(alerts.len());
         let mut rejections = Vec::with_capacity(alerts.len());
         let mut label_audits = Vec::new();
-        let mut left_out = Vec::new();
+        let mut left_out_and_versions = Vec::new();
 
         for alert in alerts {
             match self.checked_op(caller, alert, &mut cache).await {
@@ -136,7 +134,7 @@ impl Records {
                         label_audits.push((ops.len(), record, label_audit));
                     }
                     ops.push(checked.op);
-                    left_out.push(checked.left_out);
+                    left_out_and_versions.push((checked.left_out, checked.version));
                     rejections.push(None);
                 }
                 Err(error) => rejections.push(Some(error)),
@@ -163,11 +161,11 @@ impl Records {
             .await;
         audit.end(&submitted);
 
-        for (result, members) in submitted.iter_mut().zip(left_out) {
+        for (result, (members, version)) in submitted.iter_mut().zip(left_out_and_versions) {
             if let Ok(written) = result {
                 written.without_key.extend(members);
             }
-            self.report_withheld(caller, result).await;
+            self.report_withheld(caller, version, result).await;
         }
         for (index, record, label_audit) in label_audits {
             label_audit.end(submitted[index].as_ref());
@@ -198,52 +196,6 @@ impl Records {
         match self.submit(caller, op, IfMatch::default()).await {
             Err(error) if error.kind != ServiceErrorKind::Gone => Err(error),
             _ => Ok(()),
-        }
-    }
-
-    /// Tells the desk if the write with this `result` has withheld a source's new content from a readdressed copy.
-    async fn report_withheld(
-        &self,
-        caller: &Caller,
-        result: &mut Result<WriteResult, ServiceError>,
-    ) {
-        let Ok(written) = result else {
-            return;
-        };
-        let (withheld, fields): (Vec<&str>, Vec<&str>) = written
-            .kept
-            .iter()
-            .map(String::as_str)
-            .partition(|it| *it == WITHHELD);
-        if withheld.is_empty() {
-            return;
-        }
-        let Some(summary) = self.catalog.unchecked_summary(written.id) else {
-            return;
-        };
-
-        // A feed can change at every poll, so only an urgent alert gets a notice for each version.
-        let id = written.id;
-        let is_urgent = summary.attention == AttentionLevel::Urgent;
-        let occasion = if is_urgent {
-            written.position.0
-        } else {
-            wall().0 / WITHHELD_NOTICE_INTERVAL_MS
-        };
-        let notice = Notice {
-            cause: format!("withheld {id} {is_urgent} {occasion}"),
-            alert: Some(id),
-            tlp: summary.tlp,
-            is_urgent,
-            text: format!(
-                "The source of alert {id} has changed its {}. The alert was readdressed to readers for whom that \
-                 version is not meant, so it was not updated. Read the source, and update the alert by hand.",
-                fields.join(", ")
-            ),
-            tags: Vec::new(),
-        };
-        if let Err(error) = self.notify_desk(caller, notice).await {
-            *result = Err(error);
         }
     }
 
@@ -296,7 +248,9 @@ impl Records {
         check_not_reserved(&alert)?;
 
         let tlp = alert.draft.tlp;
+        let content = withheld::content_hash(&alert.draft);
         let op = create_op(member, alert)?;
+        let version = content.and_then(|content| SourceVersion::of(member, &op, content));
 
         let mut label_audit = None;
         if let LocalOp::Upsert { .. } = op {
@@ -329,6 +283,7 @@ impl Records {
             op,
             label_audit,
             left_out,
+            version,
         })
     }
 

@@ -3,13 +3,16 @@
 use serde_json::{Value, json};
 use vatra_api_types::AttentionKind::{self, Changed, Ended, New};
 use vatra_api_types::{ErasedVersions, IfMatch, WriteResult};
+use vatra_formats::{Format, ImportDefaults};
 use vatra_node::NodeHandle;
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 
 use crate::advance;
+use crate::endings::import_as;
 use crate::federation::{admin, edit, publish, view};
 use crate::polled::{
     Site, alerts, document, event, id_of, iid_of, notices, report_false_positive, reported_in,
@@ -189,6 +192,115 @@ fn copy_of_a_warning_pages_its_owner_and_its_readers_only_for_news_from_the_sour
 
         site.poll(message(start, 4, "Cancel", "Return.")).await;
         assert_eq!(answer().await, [[Ended]; 2]);
+    });
+}
+
+#[test]
+fn readdressing_pages_nobody_at_home_but_the_sources_cancellation_does() {
+    alone_in_paused_time(async {
+        let start = WallMs(wall().0 - 600_000);
+        let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+        site.configure(None, json!({"format": "cap"})).await;
+
+        let owner = site.node();
+        acknowledge_all(&owner).await;
+        let original = id_of(&site.current().await);
+        let copy = site.readdress(original, json!({"audience": ["LT"]})).await;
+        advance(2).await;
+        let mut news = vec![urgent_news(&owner, original).await];
+
+        site.poll(message(start, 1, "Cancel", "Return.")).await;
+        advance(2).await;
+        news.push(urgent_news(&owner, copy).await);
+
+        acknowledge_all(&owner).await;
+        news.push(urgent_news(&owner, copy).await);
+        assert_eq!(news, [vec![], vec![Ended], vec![]]);
+    });
+}
+
+#[test]
+fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
+    let mut results = Vec::new();
+    for erases_original in [false, true] {
+        alone_in_paused_time(async {
+            let start = WallMs(wall().0 - 1_200_000);
+            let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+            let settings = json!({"format": "cap", "unlabelled_tlp": "green"});
+            site.configure(Some(&["LT"]), settings).await;
+
+            let node = site.node();
+            let original = id_of(&site.current().await);
+            let request = json!({"audience": ["LT", "PL"]});
+            let copy = site.readdress(original, request).await;
+            if erases_original {
+                let (caller, reason) = (admin(), "Mistake".to_owned());
+                let records = node.records();
+                let erased = records.erase_versions(&caller, original, reason, None);
+                erased.await.unwrap();
+            }
+
+            let instructions = [
+                "Leave.", "Run.", "Run.", "Climb.", "Climb.", "Run.", "Leave.", "Leave.",
+            ];
+            let mut counts = Vec::new();
+            for (number, instruction) in (1..).zip(instructions) {
+                site.poll(message(start, number, "Update", instruction))
+                    .await;
+                counts.push(notices(&node).await.iter().filter(|it| it.urgent).count());
+
+                // The desk does what the notice asks for.
+                assert!(edit(&node, copy, json!({"instruction": instruction})).await);
+            }
+
+            site.poll(message(start, 9, "Cancel", "Return.")).await;
+            counts.push(notices(&node).await.iter().filter(|it| it.urgent).count());
+            results.push(counts);
+        });
+    }
+    assert_eq!(results, [[0, 1, 1, 2, 2, 3, 4, 4, 4]; 2]);
+}
+
+#[test]
+fn wider_copy_stops_blocking_an_indicator_when_its_source_does() {
+    let date = "2023-01-01T12:00:00.000Z";
+    let later = "2023-01-05T12:00:00.000Z";
+    let indicator = |name: &str, modified: &str| {
+        json!({
+            "type": "indicator", "spec_version": "2.1", "id": "indicator--00000000-0000-4000-8000-000000000001",
+            "created": date, "modified": modified, "valid_from": date, "pattern_type": "stix",
+            "pattern": format!("[domain-name:value = '{name}.example']"),
+        })
+    };
+    let first = indicator("first", date);
+    let report = json!({
+        "type": "report", "spec_version": "2.1", "id": "report--00000000-0000-4000-8000-000000000002", "name": "Campaign",
+        "created": date, "modified": date, "published": date, "object_refs": [first["id"]],
+    });
+    let mut ended = indicator("secret", later);
+    ended["valid_until"] = json!(later);
+
+    alone_in_paused_time(async {
+        let site = Site::start(1, String::new()).await;
+        let import = async |objects: Value| {
+            let defaults = ImportDefaults {
+                unlabelled_tlp: Some(Tlp::Green),
+                audience: Some(vec!["LT".to_owned()]),
+                ..ImportDefaults::default()
+            };
+            let bundle = json!({"type": "bundle", "id": "bundle--00000000-0000-4000-8000-000000000003", "objects": objects});
+            import_as(&site, &bundle.to_string(), Format::Stix, &defaults).await;
+        };
+
+        import(json!([first, report])).await;
+        let original = id_of(&site.current().await);
+        let request = json!({"audience": ["LT", "PL"]});
+        let copy = site.readdress(original, request).await;
+        import(json!([ended])).await;
+
+        let copy = view(&site.node(), copy).await.unwrap();
+        assert_eq!(values_of(&copy), ["first".to_owned()].into());
+        assert_eq!(copy["indicators"][0]["valid_until"], later);
     });
 }
 

@@ -1,0 +1,185 @@
+//! The notices that ask the desk to update a readdressed copy, because its readers may not have the source's news.
+//!
+//! The copy does not store what was withheld. Each urgent notice therefore has a hash of the source's content, by which
+//! the next version is recognised as a repetition.
+
+use vatra_api_types::{ServiceError, WriteResult};
+use vatra_core::WITHHELD;
+use vatra_core::local::LocalOp;
+use vatra_formats::import::cap::Lineage;
+use vatra_projection::follow_up::notes_on;
+use vatra_protocol::{Class, MemberCode, RecordId, Sha256};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Severity;
+use vatra_schema::view::{AttentionLevel, strip_import_notes};
+
+use super::{Notice, Records};
+
+/// Minimum interval between the notices about one alert that is not urgent and lacks a version of its source: one day.
+const NOTICE_INTERVAL_MS: u64 = 24 * 3_600_000;
+/// The prefix of the classification in which a notice has the hash of the source's content.
+const CONTENT_PREFIX: &str = "withheld:";
+/// What stands in place of that hash if nothing is withheld any more.
+const NOTHING: &str = "nothing";
+
+/// A complete version of an imported item.
+pub(super) struct SourceVersion {
+    /// The imported alert. A write that reports another ID has reached a copy.
+    original: RecordId,
+    /// See [`content_hash`].
+    content: String,
+}
+
+impl SourceVersion {
+    /// Returns `None` unless `op` imports a complete version.
+    pub(super) fn of(member: MemberCode, op: &LocalOp, content: String) -> Option<SourceVersion> {
+        let LocalOp::Upsert { options, .. } = op else {
+            return None;
+        };
+
+        let is_complete = options.only.is_none() && !options.is_partial;
+        is_complete.then(|| SourceVersion {
+            original: op.record(member),
+            content,
+        })
+    }
+}
+
+/// Returns a hash of an imported `draft`, without the times and whatever else changes when a source repeats itself.
+///
+/// Returns `None` for an item that cannot be urgent, so that a bulk import does not pay for the hash.
+pub(super) fn content_hash(draft: &AlertDraft) -> Option<String> {
+    let is_message = Lineage::of_draft(draft).is_some();
+    let is_pressing = draft.class() != Class::Bulk || draft.urgency.is_some();
+    let may_be_urgent = is_message || (is_pressing && draft.severity >= Severity::Severe);
+    if draft.external_id.is_none() || !may_be_urgent {
+        return None;
+    }
+
+    let mut content = AlertDraft {
+        body: draft
+            .body
+            .as_deref()
+            .map(|it| strip_import_notes(it).into_owned()),
+        effective: None,
+        onset: None,
+        expires: None,
+        source_modified: None,
+        ..draft.clone()
+    };
+    if is_message {
+        content.timeline.clear();
+    }
+
+    let json = serde_json::json!(content).to_string();
+    Some(hex::encode(&Sha256::digest(json)[..8]))
+}
+
+impl Records {
+    /// Tells the desk if the write of `version`, which had this `result`, changes what is withheld from a copy.
+    pub(super) async fn report_withheld(
+        &self,
+        caller: &Caller,
+        version: Option<SourceVersion>,
+        result: &mut Result<WriteResult, ServiceError>,
+    ) {
+        let Ok(written) = result else {
+            return;
+        };
+
+        let reported = match self.withheld_notice(version, written).await {
+            Ok(Some(notice)) => self.notify_desk(caller, notice).await,
+            other => other.map(drop),
+        };
+        if let Err(error) = reported {
+            *result = Err(error);
+        }
+    }
+
+    async fn withheld_notice(
+        &self,
+        version: Option<SourceVersion>,
+        written: &WriteResult,
+    ) -> Result<Option<Notice>, ServiceError> {
+        let id = written.id;
+        let is_withheld = written.kept.iter().any(|it| it == WITHHELD);
+        let version = version.filter(|it| written.changed && it.original != id);
+        if !is_withheld && version.is_none() {
+            return Ok(None);
+        }
+        let Some(summary) = self.catalog.unchecked_summary(id) else {
+            return Ok(None);
+        };
+
+        let is_urgent = summary.attention == AttentionLevel::Urgent;
+        let mut tags = Vec::new();
+        if let Some(version) = version.filter(|_| is_urgent && !summary.status.is_terminal()) {
+            let content = if is_withheld {
+                &version.content
+            } else {
+                NOTHING
+            };
+            if content == self.last_reported_content(id).await? {
+                return Ok(None);
+            }
+            tags.push(format!("{CONTENT_PREFIX}{content}"));
+        } else if !is_withheld {
+            return Ok(None);
+        }
+
+        let text = if is_withheld {
+            let fields = written.kept.iter().map(String::as_str);
+            let fields = Vec::from_iter(fields.filter(|it| *it != WITHHELD));
+            format!(
+                "The source of alert {id} has changed its {}. The alert was readdressed, and that version may not be \
+                 meant for its readers, so it was not updated. Read the source, and update the alert by hand.",
+                fields.join(", ")
+            )
+        } else {
+            format!(
+                "The source of alert {id} has changed again, and nothing is withheld from the alert any more. If you \
+                 have copied an earlier change by hand, read the source, and correct the alert."
+            )
+        };
+
+        // A feed can change at every poll, so only an urgent alert gets a notice for each change.
+        let occasion = if is_urgent {
+            written.position.0
+        } else {
+            wall().0 / NOTICE_INTERVAL_MS
+        };
+        Ok(Some(Notice {
+            cause: format!("withheld {id} {is_urgent} {occasion}"),
+            alert: Some(id),
+            tlp: summary.tlp,
+            is_urgent,
+            text,
+            tags,
+        }))
+    }
+
+    /// Returns the hash in the latest of this member's notices about `copy`, or [`NOTHING`].
+    async fn last_reported_content(&self, copy: RecordId) -> Result<String, ServiceError> {
+        let member = self.context.member;
+        let reader = self.catalog.fully_cleared_reader();
+        let latest = reader.read_unaudited(move |records| {
+            let (_, snapshot) = records.unchecked_store()?;
+            let mut latest = None;
+            for note in notes_on(&snapshot, copy)? {
+                let Some(note) = records.alert(note)?.filter(|it| it.owner == member) else {
+                    continue;
+                };
+
+                let mut tags = note.classification.iter();
+                let content = tags.find_map(|tag| tag.strip_prefix(CONTENT_PREFIX));
+                latest = latest.max(content.map(|it| (note.issued_at, it.to_owned())));
+            }
+            Ok(latest)
+        });
+
+        let content = latest.await?.map(|(_, content)| content);
+        Ok(content.unwrap_or_else(|| NOTHING.to_owned()))
+    }
+}
