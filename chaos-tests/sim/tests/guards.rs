@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vatra_core::local::{CallOptions, LocalError, LocalOp, UpsertOptions};
+use vatra_core::local::{CallOptions, LocalError, LocalOp, UpsertOptions, WriteResult};
 use vatra_core::{ReaddressParams, WITHHELD};
 use vatra_protocol::charter::Retention;
 use vatra_protocol::erasure::{ChangeRef, Statement, authorise_deletion};
 use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
 use vatra_replica::Input;
 use vatra_schema::change::Initiator;
-use vatra_schema::draft::AlertPatch;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 use vatra_seal::Readers;
@@ -33,6 +33,14 @@ struct Fixture(World);
 struct Alert {
     id: RecordId,
     create: ChangeRef,
+}
+
+fn draft(fields: &Value) -> Value {
+    let mut draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
+    for (key, value) in fields.as_object().into_iter().flatten() {
+        draft[key] = value.clone();
+    }
+    draft
 }
 
 impl Fixture {
@@ -54,12 +62,7 @@ impl Fixture {
     }
 
     fn create_op(&mut self, fields: &Value) -> LocalOp {
-        let mut draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-        for (key, value) in fields.as_object().into_iter().flatten() {
-            draft[key] = value.clone();
-        }
-
-        self.0.create_op(OWNER, &draft)
+        self.0.create_op(OWNER, &draft(fields))
     }
 
     fn publish(&mut self, fields: &Value) -> Alert {
@@ -97,35 +100,34 @@ impl Fixture {
         self.call(OWNER, op)
     }
 
-    /// Imports the version of one item that its source had on `day`. Returns the fields that an alert has not taken.
-    fn poll(&mut self, day: u64, fields: &Value, options: UpsertOptions) -> Vec<String> {
-        let mut fields = fields.clone();
-        fields["external_id"] = json!("item");
-        fields["source_modified"] = json!(WallMs(day * 86_400_000));
-        let LocalOp::Create {
-            create,
-            parts,
-            class,
-        } = self.create_op(&fields)
-        else {
-            unreachable!("the operation is a create");
+    /// Imports the version of one item that a polled source had on `day`.
+    fn poll(&mut self, day: u64, fields: &Value) -> WriteResult {
+        self.poll_with(day, fields, UpsertOptions::default())
+    }
+
+    fn poll_with(&mut self, day: u64, fields: &Value, options: UpsertOptions) -> WriteResult {
+        let draft = AlertDraft {
+            external_id: Some("item".to_owned()),
+            source: Some("feed".to_owned()),
+            source_modified: Some(WallMs(day * 86_400_000)),
+            ..AlertDraft::from_json(draft(fields).to_string().as_bytes()).unwrap()
         };
 
+        let class = draft.class();
+        let member = self.0.core(OWNER).member();
+        let creates = draft.into_creates(member, [0; 16]).unwrap();
         let op = LocalOp::Upsert {
-            create,
-            parts,
+            create: Box::new(creates.alert),
+            parts: creates.parts,
             class,
             options,
         };
-        self.0.call_one(OWNER, op).unwrap().kept_fields
+        self.0.call_one(OWNER, op).unwrap()
     }
 
-    /// Imports the first version of that item, and returns its alert.
-    fn first_poll(&mut self, fields: &Value) -> RecordId {
-        let mut fields = fields.clone();
-        fields["external_id"] = json!("item");
-        fields["source_modified"] = json!(WallMs(86_400_000));
-        self.import(&fields).unwrap()
+    fn edit(&mut self, record: RecordId, fields: &Value) -> Result<RecordId, LocalError> {
+        let patch = Box::new(AlertPatch::from_json(fields.to_string().as_bytes()).unwrap());
+        self.call(OWNER, LocalOp::PatchAlert { record, patch })
     }
 
     /// Readdresses `record` to the first `readers` members, or to everybody, as an operator does. Returns the copy.
@@ -293,12 +295,8 @@ fn edit_never_lowers_a_label_and_raises_it_beyond_green_only_if_sealed() {
         (sealed, "green", false),
         (sealed, "red", true),
     ] {
-        let patch = AlertPatch::from_json(json!({"tlp": label}).to_string().as_bytes());
-        let op = LocalOp::PatchAlert {
-            record: alert.id,
-            patch: Box::new(patch.unwrap()),
-        };
-        assert_eq!(fixture.call(OWNER, op).is_ok(), is_allowed, "{label}");
+        let edited = fixture.edit(alert.id, &json!({"tlp": label}));
+        assert_eq!(edited.is_ok(), is_allowed, "{label}");
     }
 }
 
@@ -358,11 +356,13 @@ fn copy_gets_news_from_its_source_only_if_every_reader_may_have_it() {
     ] {
         let case = format!("{readers:?}, {first_label}, {source_label}");
         let mut fixture = Fixture::with_members(3);
-        let original = fixture.first_poll(&json!({"tlp": "amber", "audience": ["M00", "M01"]}));
+        let original = fixture
+            .poll(1, &json!({"tlp": "amber", "audience": ["M00", "M01"]}))
+            .record;
         let copy = fixture.readdress(original, readers, first_label);
 
         let news = json!({"title": "News", "tlp": source_label, "audience": ["M00", "M01"]});
-        let kept = fixture.poll(2, &news, UpsertOptions::default());
+        let kept = fixture.poll(2, &news).kept_fields;
 
         let copy = fixture.alert(copy);
         assert_eq!(copy.title == "News", has_news, "{case}");
@@ -374,17 +374,28 @@ fn copy_gets_news_from_its_source_only_if_every_reader_may_have_it() {
 
 #[test]
 fn stricter_label_of_a_source_reaches_every_version_that_was_not_released() {
-    for (label, expected) in [(Tlp::Amber, Tlp::Red), (Tlp::Green, Tlp::Green)] {
+    use Tlp::{Amber, Green, Red};
+
+    for (label, edited_label, expected) in [
+        (Amber, Amber, Red),
+        (Green, Green, Green),
+        (Green, Amber, Red),
+    ] {
         let mut fixture = Fixture::with_members(3);
-        let original = fixture.first_poll(&json!({"tlp": "amber", "audience": ["M00"]}));
+        let original = fixture
+            .poll(1, &json!({"tlp": "amber", "audience": ["M00"]}))
+            .record;
         let first_copy = fixture.readdress(original, Some(2), label);
-        let second_copy = fixture.readdress(first_copy, Some(3), Tlp::Green);
+        fixture
+            .edit(first_copy, &json!({"tlp": edited_label}))
+            .unwrap();
+        let second_copy = fixture.readdress(first_copy, Some(3), Green);
 
         let version = json!({"tlp": "red", "audience": ["M00"]});
-        fixture.poll(2, &version, UpsertOptions::default());
+        fixture.poll(2, &version);
 
         let labels = [original, first_copy, second_copy].map(|id| fixture.alert(id).tlp);
-        assert_eq!(labels, [Tlp::Red, expected, Tlp::Green]);
+        assert_eq!(labels, [Red, expected, Green]);
     }
 }
 
@@ -395,7 +406,9 @@ fn copy_for_more_readers_takes_only_what_discloses_nothing() {
     for has_message_timeline in [false, true] {
         let mut fixture = Fixture::new();
         let indicators = [domain("kept"), domain("removed")];
-        let original = fixture.first_poll(&json!({"audience": ["M00"], "indicators": indicators}));
+        let original = fixture
+            .poll(1, &json!({"audience": ["M00"], "indicators": indicators}))
+            .record;
         let copy = fixture.readdress(original, None, Tlp::Green);
 
         let expires = fixture.wall_clock().plus(3_600_000);
@@ -407,7 +420,7 @@ fn copy_for_more_readers_takes_only_what_discloses_nothing() {
             has_message_timeline,
             ..UpsertOptions::default()
         };
-        fixture.poll(2, &version, options);
+        fixture.poll_with(2, &version, options);
 
         let copy = fixture.alert(copy);
         let values = Vec::from_iter(copy.indicators.iter().map(|it| it.value.as_deref()));
@@ -420,29 +433,33 @@ fn copy_for_more_readers_takes_only_what_discloses_nothing() {
 }
 
 #[test]
-fn copy_keeps_a_persons_edit_and_gets_no_news_without_its_original() {
+fn copy_keeps_a_persons_edit() {
     let mut fixture = Fixture::new();
-    let original = fixture.first_poll(&json!({}));
-    let record = fixture.readdress(original, Some(1), Tlp::Green);
-    let patch = Box::new(AlertPatch::from_json(br#"{"title": "Edited"}"#).unwrap());
-    fixture
-        .call(OWNER, LocalOp::PatchAlert { record, patch })
-        .unwrap();
+    let original = fixture.poll(1, &json!({})).record;
+    let copy = fixture.readdress(original, Some(1), Tlp::Green);
+    fixture.edit(copy, &json!({"title": "Edited"})).unwrap();
 
-    let version = json!({"title": "News", "instruction": "First"});
-    let kept = fixture.poll(2, &version, UpsertOptions::default());
-    assert_eq!(kept, ["title"]);
+    let version = json!({"title": "News", "instruction": "Leave"});
+    assert_eq!(fixture.poll(2, &version).kept_fields, ["title"]);
 
-    fixture.0.erase(OWNER, original);
-    let version = json!({"title": "News", "instruction": "First", "event": "Second"});
-    fixture.poll(3, &version, UpsertOptions::default());
-
-    let copy = fixture.alert(record);
+    let copy = fixture.alert(copy);
     assert_eq!(copy.title, "Edited");
-    assert_eq!(
-        (copy.instruction.as_deref(), copy.event),
-        (Some("First"), None)
-    );
+    assert_eq!(copy.instruction.as_deref(), Some("Leave"));
+}
+
+#[test]
+fn copy_gets_only_the_times_once_its_original_is_erased() {
+    let mut fixture = Fixture::new();
+    let original = fixture.poll(1, &json!({})).record;
+    let copy = fixture.readdress(original, Some(1), Tlp::Green);
+    fixture.0.erase(OWNER, original);
+    fixture.0.run_for(1_000);
+
+    let expires = fixture.wall_clock().plus(3_600_000);
+    fixture.poll(2, &json!({"title": "News", "expires": expires}));
+
+    let copy = fixture.alert(copy);
+    assert_eq!((copy.title.as_str(), copy.expires), ("Grid", Some(expires)));
 }
 
 #[test]
