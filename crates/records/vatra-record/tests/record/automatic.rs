@@ -84,6 +84,19 @@ fn automatic_changes_do_not_dispute_an_ending() {
 }
 
 #[test]
+fn ending_by_an_import_counts_unless_a_person_has_set_the_status() {
+    let cancelled = vec![set("status", "cancelled")];
+    let mut changes = vec![
+        imported(1, 0, vec![]),
+        from(Initiator::Import, edit(2, "UA", 2, &[1], cancelled)),
+    ];
+    assert_eq!(alert_of(&changes).status, AlertStatus::Cancelled);
+
+    changes.push(edit(3, "UA", 1, &[1], vec![set("status", "resolved")]));
+    assert_eq!(alert_of(&changes).status, AlertStatus::Resolved);
+}
+
+#[test]
 fn independent_imports_do_not_conflict() {
     let numbered = |number: u8| {
         imported(

@@ -338,6 +338,48 @@ fn beacon_without_the_window_ends_it_unless_it_is_older() {
 }
 
 #[test]
+fn withdrawn_window_is_prolonged_neither_by_later_beacons_nor_at_its_end() {
+    let mut fixture = Fixture::new();
+    fixture.announce(PL_1, minute(30), MaintenanceScope::Node);
+    fixture.lose(PL_1);
+
+    // A beacon of the same millisecond is not older.
+    fixture.receive(PL_1, None, START);
+    assert_eq!(fixture.covered(PL_1), Some(minute(1)));
+
+    fixture.pass(4);
+    fixture.receive(PL_1, None, minute(5));
+    assert_eq!(fixture.covered(PL_1), Some(minute(1)));
+
+    fixture.pass(25);
+    fixture.announce(PL_1, minute(30), MaintenanceScope::Node);
+    assert_eq!(fixture.covered(PL_1), Some(minute(1)));
+}
+
+#[test]
+fn window_covers_an_absence_that_begins_with_it() {
+    let mut fixture = Fixture::new();
+    fixture.lost_at.insert(LT_2, START);
+    fixture.announce(LT_1, minute(30), MaintenanceScope::Site);
+    assert_eq!(fixture.covered(LT_2), Some(minute(30)));
+}
+
+#[test]
+fn extension_excuses_nothing_that_preceded_the_window_or_outlasted_it() {
+    let mut fixture = Fixture::new();
+    fixture.lose(PL_1);
+    fixture.open(10);
+    fixture.open(20);
+    assert_eq!(fixture.planned("PL"), None);
+
+    fixture.lose(LT_1);
+    fixture.lose(LT_2);
+    fixture.pass(18);
+    fixture.open(20);
+    assert_eq!(fixture.coverage().planned_isolation, None);
+}
+
+#[test]
 fn own_window_does_not_explain_an_absence_while_another_member_is_reachable() {
     let mut fixture = Fixture::new();
     fixture.open(30);

@@ -87,6 +87,41 @@ fn failed_checkpoint_keeps_its_commits_in_the_files() {
     }
 }
 
+#[test]
+fn file_that_a_failed_checkpoint_has_left_does_not_undo_a_later_commit() {
+    let dir = crashed_with([&[], &[]]);
+    let disk = MemoryDisk::new();
+    let journal = open(&disk, &dir).unwrap();
+
+    let rotation = journal.inner.rotation.lock();
+    journal.commit(&batch(b"earlier")).unwrap();
+    disk.set_fault(Some(ReadOnlyReason::Io));
+    journal.inner.rotate_and_checkpoint().unwrap_err();
+
+    disk.set_fault(None);
+    journal.commit(&batch(b"later")).unwrap();
+    journal.inner.rotate_and_checkpoint().unwrap();
+
+    disk.set_fault(Some(ReadOnlyReason::Io));
+    drop(rotation);
+    drop(journal);
+    disk.set_fault(None);
+    assert_eq!(row(&open(&disk, &dir).unwrap()), b"later");
+}
+
+#[test]
+fn checkpoint_makes_a_concurrent_reader_retry() {
+    let dir = crashed_with([&[], &[]]);
+    let journal = open(&MemoryDisk::new(), &dir).unwrap();
+    let _rotation = journal.inner.rotation.lock();
+    journal.commit(&batch(b"moved")).unwrap();
+
+    // A reader compares the generation after it has taken its snapshot of the engine.
+    let seen = journal.inner.recent().generation;
+    journal.inner.rotate_and_checkpoint().unwrap();
+    assert_ne!(journal.inner.recent().generation, seen);
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Commit,
