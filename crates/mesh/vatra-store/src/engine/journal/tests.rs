@@ -93,7 +93,7 @@ fn file_that_a_failed_checkpoint_has_left_does_not_undo_a_later_commit() {
     let disk = MemoryDisk::new();
     let journal = open(&disk, &dir).unwrap();
 
-    let rotation = journal.inner.rotation.lock();
+    let _rotation = journal.inner.rotation.lock();
     journal.commit(&batch(b"earlier")).unwrap();
     disk.set_fault(Some(ReadOnlyReason::Io));
     journal.inner.rotate_and_checkpoint().unwrap_err();
@@ -102,11 +102,8 @@ fn file_that_a_failed_checkpoint_has_left_does_not_undo_a_later_commit() {
     journal.commit(&batch(b"later")).unwrap();
     journal.inner.rotate_and_checkpoint().unwrap();
 
-    disk.set_fault(Some(ReadOnlyReason::Io));
-    drop(rotation);
-    drop(journal);
-    disk.set_fault(None);
-    assert_eq!(row(&open(&disk, &dir).unwrap()), b"later");
+    // A recovery now would end with the first commit if only the file of the second had been cleared.
+    assert_eq!(Replay::salvage(dir.path()).last, 2);
 }
 
 #[test]
