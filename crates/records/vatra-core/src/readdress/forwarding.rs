@@ -41,6 +41,8 @@ pub(crate) struct Readdressed {
 pub(crate) struct CopyFilter {
     history: ImportHistory,
     may_disclose: bool,
+    /// Whether the original was erased or pruned.
+    is_orphan: bool,
     options: UpsertOptions,
     /// The fields in which the copy does not take a new value of the source.
     pub(crate) kept: BTreeSet<String>,
@@ -71,12 +73,15 @@ impl CopyFilter {
 
     /// Notes the field of `op`, which the copy does not take, if the source has changed it.
     pub(crate) fn note_omission(&mut self, op: &Op) {
-        if !self.history.is_news(op) {
+        // Without the original, only the desk can tell whether the source has dropped a value or a person had added it.
+        let is_in_doubt = self.is_orphan
+            && matches!(op, Op::Remove { set, key } if set == "indicators" && self.history.is_inherited(set, key));
+        if !is_in_doubt && !self.history.is_news(op) {
             return;
         }
 
         self.kept.insert(field_of(op).to_owned());
-        if self.withholds(op) {
+        if is_in_doubt || self.withholds(op) {
             self.kept.insert(WITHHELD.to_owned());
         }
     }
@@ -271,6 +276,7 @@ impl NodeCore {
             history: ImportHistory::read(self.views(), snapshot, copy)?,
             // An amendment is planned for the alert that it addresses.
             may_disclose: may_disclose || options.only.is_some(),
+            is_orphan: original.is_none(),
             options,
             kept: BTreeSet::new(),
         };

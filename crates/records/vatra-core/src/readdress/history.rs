@@ -115,6 +115,12 @@ impl ImportHistory {
         self.edited.contains(&(field.to_owned(), String::new()))
     }
 
+    /// Returns whether the `element` of `set` was copied, and no stored import has written it.
+    pub(super) fn is_inherited(&self, set: &str, element: &str) -> bool {
+        self.inherited
+            .contains(&(set.to_owned(), element.to_owned()))
+    }
+
     /// Returns whether `op` differs from everything that imports have written.
     pub(super) fn is_news(&self, op: &Op) -> bool {
         match write_of(op) {

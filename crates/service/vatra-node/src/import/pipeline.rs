@@ -265,6 +265,7 @@ impl Import<'_> {
         let fingerprints = wanted.iter().map(|id| fingerprint(id)).collect();
         let mut holders = self.reader.current_holders(fingerprints, scope).await?;
         let mut origins = std::mem::take(&mut holders.origins);
+        let orphans = self.reader.orphans_holding(&wanted, &origins).await?;
         for (orphan, audience) in generations.values().flat_map(|it| &it.orphans) {
             origins.insert(orphan.id, audience.clone());
         }
@@ -364,6 +365,7 @@ impl Import<'_> {
                 audiences: &audiences,
                 holders,
                 origins: &origins,
+                orphans: orphans.of(related.iter().map(|id| fingerprint(id))),
                 generations: generations.get(&item.external_id).filter(|_| is_polled),
                 reports: &reports,
                 predecessors,

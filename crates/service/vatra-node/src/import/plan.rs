@@ -6,6 +6,7 @@ mod alarms;
 mod areas;
 mod indicators;
 mod languages;
+mod orphans;
 mod successors;
 mod warnings;
 
@@ -71,7 +72,7 @@ pub(super) struct Plan {
 pub(super) enum Step {
     /// Creates the alert of a draft, or updates it if it exists.
     Publish(Box<AlertDraft>),
-    /// Takes the status and the `fields` of an existing alert from a draft.
+    /// Takes the status and the `fields` of an existing alert from a draft. An orphan takes only indicators.
     Amend {
         alert: Arc<AlertView>,
         draft: Box<AlertDraft>,
@@ -134,6 +135,8 @@ pub(super) struct Planner<'a> {
     pub(super) holders: Vec<Arc<AlertView>>,
     /// For each such copy, the audience of its original.
     pub(super) origins: &'a BTreeMap<RecordId, Option<Audience>>,
+    /// The active copies that hold one of its STIX indicators, and whose original is gone. They have no external ID.
+    pub(super) orphans: Vec<Arc<AlertView>>,
     /// The records that it has had, if it was polled and these were looked up.
     pub(super) generations: Option<&'a Generations>,
     /// This member's false positives that are in force, by their keys, if it was polled.
@@ -153,7 +156,18 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
-        let mut plan = self.plan_content(id, content)?;
+        let endings = self.orphan_endings(id, &content);
+        let mut plan = match self.plan_content(id, content) {
+            // Erasing the original bars the item, but must not keep its indicators blocked in the copy.
+            Err(error) if error.kind == ServiceErrorKind::Gone && !endings.is_empty() => Plan {
+                omission: Some(error.detail),
+                ..Plan::default()
+            },
+            plan => plan?,
+        };
+
+        // The core may still refuse the item, which would skip every later step.
+        plan.steps.splice(..0, endings);
 
         plan.unreached = self.audiences.left_out_by(self.audience.as_ref());
         let requested = self.audiences.requested.iter().flat_map(Audience::members);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
-use vatra_core::{current_copies, later_versions};
+use vatra_core::{current_copies, earlier_versions, later_versions};
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::CopiedMessages;
@@ -176,8 +176,9 @@ impl RecordReader {
                 let mut partition = partition.lock();
                 partition.refresh(records, |row| {
                     let member = catalog.context.member;
-                    is_warning(row) == has_warnings
-                        && (is_imported(row, member) || may_be_copied_warning(row, member))
+                    let is_own_kind = is_warning(row) == has_warnings
+                        && (is_imported(row, member) || may_be_copied_warning(row, member));
+                    is_own_kind || (!has_warnings && has_own_indicators(row, member))
                 })?;
                 for item in &items {
                     for record in partition.holders_of(*item) {
@@ -237,6 +238,48 @@ impl RecordReader {
             }
 
             Ok(current)
+        })
+        .await
+    }
+
+    /// Finds the active copies that hold one of the STIX indicators among `items`, and whose imported original was erased
+    /// or pruned. The copies in `origins` are known to have theirs. The read is not audited.
+    pub(crate) async fn orphans_holding(
+        &self,
+        items: &BTreeSet<String>,
+        origins: &BTreeMap<RecordId, Option<Audience>>,
+    ) -> Result<Holders, ServiceError> {
+        let indicators = items.iter().filter(|id| identity::is_stix_indicator(id));
+        let keys = BTreeSet::from_iter(indicators.map(|id| in_copy(fingerprint(id))));
+        let holders = self.holders(keys.clone(), ImportScope::All).await?;
+
+        let mut copies = holders.of(keys);
+        copies.retain(|copy| !copy.status.is_terminal() && !origins.contains_key(&copy.id));
+        if copies.is_empty() {
+            return Ok(Holders::default());
+        }
+
+        self.read_unaudited(move |records| {
+            let (views, snapshot) = records.unchecked_store()?;
+            let mut orphans = Holders::default();
+            for copy in &copies {
+                // Only a record with an external ID leaves a tombstone.
+                let Some(root) = earlier_versions(&snapshot, copy.id)?.pop() else {
+                    continue;
+                };
+                if records.unchecked_summary(root).is_some()
+                    || views.tombstones(&snapshot, root, copy.owner)?.is_empty()
+                {
+                    continue;
+                }
+
+                for id in identity::stix_ids(&copy.indicators) {
+                    let holders = orphans.by_item.entry(fingerprint(&id)).or_default();
+                    holders.push(copy.clone());
+                }
+            }
+
+            Ok(orphans)
         })
         .await
     }
@@ -406,11 +449,17 @@ impl Partition {
                     self.add(record, &alert);
                     self.add_copies(records, &alert)?;
                 }
-                // Only its messages lead to a copy whose original has been erased.
+                // Only its messages and its indicators lead to a copy whose original has been erased.
                 Some(alert) => {
                     let messages = CopiedMessages::of(&alert);
                     self.entries
                         .extend(messages.ids().map(|id| (fingerprint(&id), record)));
+
+                    if !alert.supersedes.is_empty() {
+                        let ids = identity::stix_ids(&alert.indicators);
+                        self.entries
+                            .extend(ids.map(|id| (in_copy(fingerprint(&id)), record)));
+                    }
                 }
                 None => {}
             }
@@ -490,6 +539,16 @@ pub(super) fn is_imported(row: &ListRow, member: MemberCode) -> bool {
 fn may_be_copied_warning(row: &ListRow, member: MemberCode) -> bool {
     let summary = &row.summary;
     summary.owner == member && is_warning(row) && summary.contents.has_annotations
+}
+
+fn has_own_indicators(row: &ListRow, member: MemberCode) -> bool {
+    let summary = &row.summary;
+    summary.owner == member && summary.alert_kind.is_some() && summary.contents.has_indicators
+}
+
+/// Returns the key of the copies that hold `indicator`. It differs from the fingerprint, which finds only imported alerts.
+fn in_copy(indicator: u64) -> u64 {
+    !indicator
 }
 
 fn is_warning(row: &ListRow) -> bool {

@@ -9,13 +9,12 @@ use vatra_protocol::{Audience, MemberCode, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
-use crate::advance;
-use crate::federation::{admin, edit, view};
+use crate::federation::{admin, edit};
 use crate::polled::{Site, alerts, id_of, single};
 use crate::sources::alone_in_paused_time;
 use crate::versions::{message, put};
 
-fn codes(codes: &[&str]) -> Vec<MemberCode> {
+pub(crate) fn codes(codes: &[&str]) -> Vec<MemberCode> {
     codes.iter().map(|code| code.parse().unwrap()).collect()
 }
 
@@ -107,14 +106,7 @@ fn expired_item_does_not_return_after_it_was_pruned() {
                 assert!(edit(&site.node(), id, json!({"expires": expires})).await);
             }
 
-            advance(5).await;
-            site.federation.skip_hours(24).await;
-            for _ in 0..30 {
-                if view(&site.node(), id).await.is_some() {
-                    advance(10).await;
-                }
-            }
-            assert!(view(&site.node(), id).await.is_none(), "it is not pruned");
+            site.outlast_retention(id).await;
 
             site.configure(None, json!({"format": format})).await;
             assert_eq!(alerts(&site.node()).await, Vec::<Value>::new());

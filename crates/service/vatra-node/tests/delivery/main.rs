@@ -20,6 +20,7 @@ mod handovers;
 mod links;
 mod maintenance;
 mod news;
+mod orphans;
 mod outages;
 mod pages;
 mod polled;

@@ -114,6 +114,21 @@ impl Site {
         result.unwrap().written.id
     }
 
+    /// Lets a day pass, in which the node must prune `alert`.
+    pub(crate) async fn outlast_retention(&mut self, alert: RecordId) {
+        advance(5).await;
+        self.federation.skip_hours(24).await;
+        for _ in 0..30 {
+            if view(&self.node(), alert).await.is_some() {
+                advance(10).await;
+            }
+        }
+        assert!(
+            view(&self.node(), alert).await.is_none(),
+            "it is not pruned"
+        );
+    }
+
     /// Removes the domain `name` from `alert`, as a person would.
     pub(crate) async fn remove(&self, alert: &Value, name: &str) {
         let removal = json!({"indicators": {"remove": [iid_of(alert, name)]}});

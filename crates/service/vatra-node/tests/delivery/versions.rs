@@ -3,16 +3,13 @@
 use serde_json::{Value, json};
 use vatra_api_types::AttentionKind::{self, Changed, Ended, New};
 use vatra_api_types::{ErasedVersions, IfMatch, WriteResult};
-use vatra_formats::{Format, ImportDefaults};
 use vatra_node::NodeHandle;
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::Tlp;
 
 use crate::advance;
-use crate::endings::import_as;
 use crate::federation::{admin, edit, publish, view};
 use crate::polled::{
     Site, alerts, document, event, id_of, iid_of, notices, report_false_positive, reported_in,
@@ -259,49 +256,6 @@ fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
         });
     }
     assert_eq!(results, [[0, 1, 1, 2, 2, 3, 4, 4, 4]; 2]);
-}
-
-#[test]
-fn wider_copy_stops_blocking_an_indicator_when_its_source_does() {
-    let date = "2023-01-01T12:00:00.000Z";
-    let later = "2023-01-05T12:00:00.000Z";
-    let indicator = |name: &str, modified: &str| {
-        json!({
-            "type": "indicator", "spec_version": "2.1", "id": "indicator--00000000-0000-4000-8000-000000000001",
-            "created": date, "modified": modified, "valid_from": date, "pattern_type": "stix",
-            "pattern": format!("[domain-name:value = '{name}.example']"),
-        })
-    };
-    let first = indicator("first", date);
-    let report = json!({
-        "type": "report", "spec_version": "2.1", "id": "report--00000000-0000-4000-8000-000000000002", "name": "Campaign",
-        "created": date, "modified": date, "published": date, "object_refs": [first["id"]],
-    });
-    let mut ended = indicator("secret", later);
-    ended["valid_until"] = json!(later);
-
-    alone_in_paused_time(async {
-        let site = Site::start(1, String::new()).await;
-        let import = async |objects: Value| {
-            let defaults = ImportDefaults {
-                unlabelled_tlp: Some(Tlp::Green),
-                audience: Some(vec!["LT".to_owned()]),
-                ..ImportDefaults::default()
-            };
-            let bundle = json!({"type": "bundle", "id": "bundle--00000000-0000-4000-8000-000000000003", "objects": objects});
-            import_as(&site, &bundle.to_string(), Format::Stix, &defaults).await;
-        };
-
-        import(json!([first, report])).await;
-        let original = id_of(&site.current().await);
-        let request = json!({"audience": ["LT", "PL"]});
-        let copy = site.readdress(original, request).await;
-        import(json!([ended])).await;
-
-        let copy = view(&site.node(), copy).await.unwrap();
-        assert_eq!(values_of(&copy), ["first".to_owned()].into());
-        assert_eq!(copy["indicators"][0]["valid_until"], later);
-    });
 }
 
 #[test]

@@ -8,7 +8,8 @@ use vatra_api_types::{IfMatch, ServiceError, WriteResult};
 use vatra_protocol::{Class, RecordId};
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
-use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_schema::enums::Tlp;
 use vatra_schema::fields::INDICATORS_MAX;
 use vatra_schema::view::AlertView;
@@ -52,6 +53,7 @@ impl Import<'_> {
         let mut alerts: Vec<NewAlert> = Vec::new();
         let mut alert_of_plan = Vec::new();
         let mut amended = BTreeMap::new();
+        let mut orphans = BTreeMap::<RecordId, (Vec<usize>, Vec<Indicator>)>::new();
         for (plan, step) in steps {
             let mut index = alerts.len();
             match step {
@@ -71,6 +73,13 @@ impl Import<'_> {
                     let records = &self.imports.records;
                     let written = records.repeat_false_positives(self.caller, successor, reports);
                     results.push((plan, written.await));
+                    continue;
+                }
+                // An upsert could not address it.
+                Step::Amend { alert, draft, .. } if alert.external_id.is_none() => {
+                    let (plans, indicators) = orphans.entry(alert.id).or_default();
+                    plans.push(plan);
+                    indicators.extend(draft.indicators);
                     continue;
                 }
                 Step::Publish(draft) => alerts.push(self.new_alert(*draft, None)),
@@ -93,6 +102,11 @@ impl Import<'_> {
                 }
             }
             alert_of_plan.push((plan, index));
+        }
+
+        for (orphan, (plans, indicators)) in orphans {
+            let written = self.end_indicators(orphan, indicators).await;
+            results.extend(plans.into_iter().map(|plan| (plan, written.clone())));
         }
 
         let written = stream::iter(into_groups(alerts))
@@ -138,12 +152,10 @@ impl Import<'_> {
             context, records, ..
         } = self.imports;
 
-        // A person has chosen the readers and the label of a copy, and neither keeps its source from ending it.
-        let is_copy = is_copy(alert);
-        let caller = match &self.provenance.source {
-            _ if !is_copy => self.caller.clone(),
-            Some(name) if self.is_poll => Caller::of_source(name, Tlp::Red),
-            _ => self.caller.clone().for_any_audience(),
+        let caller = if is_copy(alert) {
+            self.caller_for_ending_copy()
+        } else {
+            self.caller.clone()
         };
         let written = records
             .close_alert(
@@ -163,15 +175,49 @@ impl Import<'_> {
         Ok(written)
     }
 
+    /// Replaces indicators of `orphan` with their `ended` versions.
+    async fn end_indicators(
+        &self,
+        orphan: RecordId,
+        ended: Vec<Indicator>,
+    ) -> Result<WriteResult, ServiceError> {
+        let patch = AlertPatch {
+            indicators: SetPatch::Change {
+                add: ended,
+                remove: Vec::new(),
+            },
+            ..AlertPatch::default()
+        };
+        self.patch_as(&self.caller_for_ending_copy(), orphan, patch)
+            .await
+    }
+
+    /// A person has chosen the readers and the label of a copy, and neither keeps its source from ending it.
+    fn caller_for_ending_copy(&self) -> Caller {
+        match &self.provenance.source {
+            Some(name) if self.is_poll => Caller::of_source(name, Tlp::Red),
+            _ => self.caller.clone().for_any_audience(),
+        }
+    }
+
     async fn patch(&self, alert: RecordId, patch: AlertPatch) -> Result<WriteResult, ServiceError> {
+        // The readers have been chosen before, and the patch shows them nothing from the source.
+        let caller = self.caller.clone().for_any_audience();
+        self.patch_as(&caller, alert, patch).await
+    }
+
+    async fn patch_as(
+        &self,
+        caller: &Caller,
+        alert: RecordId,
+        patch: AlertPatch,
+    ) -> Result<WriteResult, ServiceError> {
         let Imports {
             context, records, ..
         } = self.imports;
 
-        // The readers have been chosen before, and the patch shows them nothing from the source.
-        let caller = self.caller.clone().for_any_audience();
         let written = records
-            .update_alert(&caller, alert, patch, IfMatch::default())
+            .update_alert(caller, alert, patch, IfMatch::default())
             .await?;
 
         context.audit().record(AuditEvent::done(

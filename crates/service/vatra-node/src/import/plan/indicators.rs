@@ -95,28 +95,7 @@ impl Planner<'_> {
 
     /// Plans to replace those indicators of `alert` of which `draft` has a later version, or which it forbids to block.
     fn plan_updates(&self, draft: &AlertDraft, alert: &Arc<AlertView>, plan: &mut Plan) {
-        let stored = by_id(alert);
-        let forbids_blocking = |rules: &[Handling]| rules.iter().any(Handling::forbids_blocking);
-        let adds_ban = forbids_blocking(&draft.handling) && !forbids_blocking(&alert.handling);
-
-        let mut updated = Vec::new();
-        for new in &draft.indicators {
-            let Some(old) = stored.get(new.iid.as_str()) else {
-                continue;
-            };
-
-            // The handling of the draft does not reach the other alert, so the indicator itself must carry the ban.
-            let is_context = adds_ban || new.to_ids == Some(false);
-            let is_banned = is_context && new.modified == old.modified && !alert.is_context(old);
-            if new.modified > old.modified || is_banned {
-                let to_ids = if adds_ban { Some(false) } else { new.to_ids };
-                updated.push(Indicator {
-                    to_ids,
-                    ..new.clone()
-                });
-            }
-        }
-
+        let updated = later_indicators(draft, alert);
         if updated.is_empty() {
             return;
         }
@@ -133,13 +112,44 @@ impl Planner<'_> {
 
         // Like a revocation, the end of an indicator reaches every readdressed copy.
         if self.origins.contains_key(&alert.id) {
-            let shortened = |new: &Indicator| shortened(stored.get(new.iid.as_str())?, new);
-            let ended = Vec::from_iter(updated.iter().filter_map(shortened));
-            if !ended.is_empty() {
-                plan.steps.push(replacement(alert, ended));
-            }
+            plan.steps.extend(shortening(alert, &updated));
         }
     }
+}
+
+/// Returns the indicators of `draft` that are later than those of `alert`, or that it newly forbids to block.
+pub(super) fn later_indicators(draft: &AlertDraft, alert: &AlertView) -> Vec<Indicator> {
+    let stored = by_id(alert);
+    let forbids_blocking = |rules: &[Handling]| rules.iter().any(Handling::forbids_blocking);
+    let adds_ban = forbids_blocking(&draft.handling) && !forbids_blocking(&alert.handling);
+
+    let mut updated = Vec::new();
+    for new in &draft.indicators {
+        let Some(old) = stored.get(new.iid.as_str()) else {
+            continue;
+        };
+
+        // The handling of the draft does not reach the other alert, so the indicator itself must carry the ban.
+        let is_context = adds_ban || new.to_ids == Some(false);
+        let is_banned = is_context && new.modified == old.modified && !alert.is_context(old);
+        if new.modified > old.modified || is_banned {
+            let to_ids = if adds_ban { Some(false) } else { new.to_ids };
+            updated.push(Indicator {
+                to_ids,
+                ..new.clone()
+            });
+        }
+    }
+
+    updated
+}
+
+/// Returns the step that gives `alert` only the earlier ends and the bans among the `later` versions of its indicators.
+pub(super) fn shortening(alert: &Arc<AlertView>, later: &[Indicator]) -> Option<Step> {
+    let stored = by_id(alert);
+    let shortened = |new: &Indicator| shortened(stored.get(new.iid.as_str())?, new);
+    let ended = Vec::from_iter(later.iter().filter_map(shortened));
+    (!ended.is_empty()).then(|| replacement(alert, ended))
 }
 
 /// Returns `old` with the earlier end or the ban on blocking of `new`, and nothing else of it, if `new` has either.
