@@ -108,7 +108,11 @@ async fn stop_paging(node: &NodeHandle, seen: Option<Vec<SeenItem>>) {
 
 /// Records that LT has not answered `caller`.
 async fn no_answer(node: &NodeHandle, caller: &Caller) {
-    let note = json!({"text": "It rang out", "call": {"member": "LT", "reached": false}});
+    record_call(node, caller, false).await;
+}
+
+async fn record_call(node: &NodeHandle, caller: &Caller, is_reached: bool) {
+    let note = json!({"text": "Called", "call": {"member": "LT", "reached": is_reached}});
     let note = serde_json::from_value(note).unwrap();
     node.desk().add_note(caller, note, None).await.unwrap();
     advance(1).await;
@@ -325,6 +329,24 @@ fn call_pauses_the_pages_until_each_member_is_reached_or_tried() {
                 .iter()
                 .all(|it| !it.urgent && it.paused_until.is_none())
         );
+    });
+}
+
+#[test]
+fn list_starts_at_its_head_again_once_somebody_has_answered() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let phones = [0, 1, 2].map(|last| json!({"number": format!("+370555010{last}")}));
+        let fields = json!({"name": "Desk", "tlp": "green", "phones": phones});
+        add_contact(&federation.author(), &fields).await;
+        advance(3).await;
+
+        let desk = federation.node(0);
+        no_answer(&desk, &admin()).await;
+        assert_eq!(list_of_lt(&desk, &admin()).await.next, Some(1));
+
+        record_call(&desk, &admin(), true).await;
+        assert_eq!(list_of_lt(&desk, &admin()).await.next, Some(0));
     });
 }
 
