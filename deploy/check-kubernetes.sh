@@ -151,9 +151,10 @@ finish_watch() {
   jq -r '"\([.routes[].arrived] | add) probes arrived, \(.lost_probes | length) lost, \(.outages | length) outages"' "$1.json"
 }
 
-# Succeeds if the pod $1 is HEALTHY, or has no other problem than that the tokens file lists a revoked token.
+# Succeeds if a node is HEALTHY, or has no other problem than that the tokens file lists a revoked token. The arguments are
+# the command that runs `vatra`.
 is_healthy() {
-  { in_pod "$1" doctor --json || true; } |
+  { "$@" doctor --json || true; } |
     jq -e '[.findings[] | select(.severity != "note" and .code != "revoked-token-listed")] | debug == []'
 }
 
@@ -161,7 +162,7 @@ is_healthy() {
 check_site() {
   local pod api apis=("$VATRA_API") nodes_to_verify=()
   for pod in $(pods); do
-    wait_until is_healthy "$pod"
+    wait_until is_healthy in_pod "$pod"
     apis+=("$(api_of "$pod")")
     nodes_to_verify+=("$(api_of "$pod")=ua.token")
   done
@@ -260,7 +261,7 @@ CONF
   apply --set 'siteFile=[source.absent]'
   wait_until prints declared-missing in_pod kyiv-1 doctor
   apply
-  for node in "${nodes[@]}"; do wait_until is_healthy "$node"; done
+  for node in "${nodes[@]}"; do wait_until is_healthy in_pod "$node"; done
 }
 
 reject_invalid_values() {
@@ -336,13 +337,13 @@ add_member() {
 replace_node() {
   create_pager kyiv-2
   follow "Replace a node"
-  wait_until prints '^HEALTHY' vatra status
+  wait_until is_healthy vatra
 }
 
 scale_to_one_node() {
   create_pager kyiv-3
   follow "Scale to one node"
-  wait_until prints '^HEALTHY' vatra status
+  wait_until is_healthy vatra
 }
 
 back_up() {
