@@ -6,6 +6,7 @@ mod authorship;
 mod endings;
 mod forwarding;
 mod history;
+mod import_notes;
 mod labels;
 mod versions;
 

@@ -9,11 +9,12 @@ use vatra_protocol::{Class, RecordId, WallMs};
 use vatra_schema::alert_elements::SourceState;
 use vatra_schema::change::{Create, IdSeed, Op, TLP, Value};
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::{AlertView, View, strip_import_notes};
+use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, RecordKind, foreign};
 use vatra_store::Snapshot;
 
 use super::history::{ImportHistory, write_of};
+use super::import_notes::keep_import_notes;
 use super::labels::{originals_of, raised_label};
 use super::versions::current_copies;
 use crate::NodeCore;
@@ -73,14 +74,19 @@ impl CopyFilter {
 
     /// Notes the field of `op`, which the copy does not take, if the source has changed it.
     pub(crate) fn note_omission(&mut self, op: &Op) {
-        // Without the original, only the desk can tell whether the source has dropped a value or a person had added it.
-        let is_in_doubt = self.is_orphan
-            && matches!(op, Op::Remove { set, key } if set == "indicators" && self.history.is_inherited(set, key));
-        if !is_in_doubt && !self.history.is_news(op) {
+        let is_news = if self.is_orphan {
+            self.history.is_news_for_orphan(op)
+        } else {
+            self.history.is_news(op)
+        };
+        if !is_news {
             return;
         }
 
         self.kept.insert(field_of(op).to_owned());
+
+        // Without the original, only the desk can tell whether the source has dropped a value or a person had added it.
+        let is_in_doubt = self.is_orphan && field_of(op) == "indicators";
         if is_in_doubt || self.withholds(op) {
             self.kept.insert(WITHHELD.to_owned());
         }
@@ -325,27 +331,6 @@ impl NodeCore {
                 let mut readers = audience.members().iter();
                 readers.any(|it| !allowed.contains(*it) && epoch.member(*it).is_some())
             }
-        }
-    }
-}
-
-/// Gives `create` the body of `copy` if only their import notes differ.
-///
-/// The notes name each message of a source. In a copy they count as content, so a mere repetition would page its readers.
-fn keep_import_notes(create: &mut Create, copy: &AlertView) {
-    let Some(current) = copy.body.as_deref() else {
-        return;
-    };
-
-    for op in &mut create.ops {
-        if let Op::Set {
-            field,
-            value: Value::Text(body),
-        } = op
-            && field == "body"
-            && strip_import_notes(body) == strip_import_notes(current)
-        {
-            current.clone_into(body);
         }
     }
 }

@@ -23,6 +23,8 @@ pub struct ImportHistory {
     edited: BTreeSet<Key>,
     /// The values that a copy or a part was created with, and that no stored import has written.
     inherited: BTreeSet<Key>,
+    /// Those values, and the indicators that edits have written.
+    held: BTreeSet<(Key, Value)>,
 }
 
 impl ImportHistory {
@@ -70,7 +72,12 @@ impl ImportHistory {
                         } else if edit.is_continuation() && entry.origin.member == alert.owner {
                             created.extend(writes);
                         } else {
-                            history.edited.extend(writes.map(|(key, _)| key));
+                            for (key, value) in writes {
+                                if key.0 == "indicators" {
+                                    history.held.insert((key.clone(), value));
+                                }
+                                history.edited.insert(key);
+                            }
                         }
                     }
                     _ => {}
@@ -79,7 +86,8 @@ impl ImportHistory {
         }
 
         created.retain(|write| !history.imported.contains(write));
-        history.inherited = created.into_iter().map(|(key, _)| key).collect();
+        history.inherited = created.iter().map(|(key, _)| key.clone()).collect();
+        history.held.extend(created);
         Ok(history)
     }
 
@@ -115,10 +123,15 @@ impl ImportHistory {
         self.edited.contains(&(field.to_owned(), String::new()))
     }
 
-    /// Returns whether the `element` of `set` was copied, and no stored import has written it.
-    pub(super) fn is_inherited(&self, set: &str, element: &str) -> bool {
-        self.inherited
-            .contains(&(set.to_owned(), element.to_owned()))
+    /// Like [`ImportHistory::is_news`], for a copy without its original. Whatever it has held may come from the source.
+    pub(super) fn is_news_for_orphan(&self, op: &Op) -> bool {
+        match write_of(op) {
+            Some((key, Value::Null)) if key.0 == "indicators" => {
+                self.inherited.contains(&key) && !self.edited.contains(&key)
+            }
+            Some(write) if self.held.contains(&write) => false,
+            _ => self.is_news(op),
+        }
     }
 
     /// Returns whether `op` differs from everything that imports have written.

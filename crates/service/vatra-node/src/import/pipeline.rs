@@ -573,7 +573,10 @@ impl Import<'_> {
                 }));
             } else if let Some(item) = for_review {
                 self.report.counts.submitted += 1;
-                self.for_review.push(item);
+                if plan.revocations.is_empty() {
+                    self.for_review.push(item);
+                }
+                self.for_review.append(&mut plan.revocations);
             } else {
                 executed.push(ExecutedItem {
                     name,

@@ -4,9 +4,9 @@
 
 mod alarms;
 mod areas;
+mod copies;
 mod indicators;
 mod languages;
-mod orphans;
 mod successors;
 mod warnings;
 
@@ -52,6 +52,8 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The item, if its alert already has this version. It can only repair or refresh that alert, so it needs no review.
     pub(super) repeat: Option<Box<AlertDraft>>,
+    /// What a review gets in place of an erased item, which the inbox would not keep.
+    pub(super) revocations: Vec<ImportItem>,
     /// Whether the item ends something instead of announcing it.
     pub(super) is_withdrawal: bool,
     /// The alerts that stay active until a person decides.
@@ -156,7 +158,9 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
-        let endings = self.orphan_endings(id, &content);
+        let endings = self.endings_in_copies(id, &content);
+        let is_erased_version =
+            self.erased.contains(id) && matches!(content, ItemContent::Alert(_));
         let mut plan = match self.plan_content(id, content) {
             // Erasing the original bars the item, but must not keep its indicators blocked in the copy.
             Err(error) if error.kind == ServiceErrorKind::Gone && !endings.is_empty() => Plan {
@@ -165,6 +169,10 @@ impl Planner<'_> {
             },
             plan => plan?,
         };
+
+        if is_erased_version {
+            plan.revocations = self.as_revocations(&endings);
+        }
 
         // The core may still refuse the item, which would skip every later step.
         plan.steps.splice(..0, endings);

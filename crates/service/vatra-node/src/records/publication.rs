@@ -19,7 +19,7 @@ use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::{AlertKind, Tlp};
 
 use super::labels::LabelAudit;
-use super::withheld::{self, SourceVersion};
+use super::withheld::SourceVersion;
 use super::{ItemKey, Notice, Records, check_clearance, nonce, probes};
 use crate::context::Queue;
 
@@ -248,9 +248,8 @@ impl Records {
         check_not_reserved(&alert)?;
 
         let tlp = alert.draft.tlp;
-        let content = withheld::content_hash(&alert.draft);
         let op = create_op(member, alert)?;
-        let version = content.and_then(|content| SourceVersion::of(member, &op, content));
+        let version = SourceVersion::of(member, &op);
 
         let mut label_audit = None;
         if let LocalOp::Upsert { .. } = op {

@@ -1,18 +1,18 @@
 //! The notices that ask the desk to update a readdressed copy, because its readers may not have the source's news.
 //!
-//! The copy does not store what was withheld. Each urgent notice therefore has a hash of the source's content, by which
+//! The copy does not store what was withheld. Each notice therefore has a hash of the source's content, by which
 //! the next version is recognised as a repetition.
 
 use vatra_api_types::{ServiceError, WriteResult};
 use vatra_core::WITHHELD;
 use vatra_core::local::LocalOp;
-use vatra_formats::import::cap::Lineage;
 use vatra_projection::follow_up::notes_on;
-use vatra_protocol::{Class, MemberCode, RecordId, Sha256};
+use vatra_protocol::{MemberCode, RecordId, Sha256};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::Severity;
+use vatra_schema::alert_elements::{Translation, read_element, write_element};
+use vatra_schema::change::{Op, Value};
+use vatra_schema::draft::SOURCE_STATES;
 use vatra_schema::view::{AttentionLevel, strip_import_notes};
 
 use super::{Notice, Records};
@@ -34,47 +34,60 @@ pub(super) struct SourceVersion {
 
 impl SourceVersion {
     /// Returns `None` unless `op` imports a complete version.
-    pub(super) fn of(member: MemberCode, op: &LocalOp, content: String) -> Option<SourceVersion> {
-        let LocalOp::Upsert { options, .. } = op else {
+    pub(super) fn of(member: MemberCode, op: &LocalOp) -> Option<SourceVersion> {
+        let LocalOp::Upsert {
+            create,
+            parts,
+            options,
+            ..
+        } = op
+        else {
             return None;
         };
 
         let is_complete = options.only.is_none() && !options.is_partial;
+        let ops = parts.iter().chain([&**create]).flat_map(|it| &it.ops);
         is_complete.then(|| SourceVersion {
             original: op.record(member),
-            content,
+            content: content_hash(ops, options.has_message_timeline),
         })
     }
 }
 
-/// Returns a hash of an imported `draft`, without the times and whatever else changes when a source repeats itself.
-///
-/// Returns `None` for an item that cannot be urgent, so that a bulk import does not pay for the hash.
-pub(super) fn content_hash(draft: &AlertDraft) -> Option<String> {
-    let is_message = Lineage::of_draft(draft).is_some();
-    let is_pressing = draft.class() != Class::Bulk || draft.urgency.is_some();
-    let may_be_urgent = is_message || (is_pressing && draft.severity >= Severity::Severe);
-    if draft.external_id.is_none() || !may_be_urgent {
-        return None;
+/// Returns a hash of the `ops` of a version, without the times and whatever else changes when a source repeats itself.
+fn content_hash<'a>(ops: impl Iterator<Item = &'a Op>, is_message: bool) -> String {
+    let mut hash = Sha256::new();
+    for op in ops {
+        let (field, key, value) = match op {
+            Op::Set { field, value } => (field.as_str(), "", value),
+            Op::Add { set, key, value } => (set.as_str(), key.as_str(), value),
+            Op::Remove { .. } | Op::Unknown { .. } => continue,
+        };
+
+        let text = match (field, value) {
+            ("effective" | "onset" | "expires" | SOURCE_STATES, _) => continue,
+            ("timeline", _) if is_message => continue,
+            ("body", Value::Text(body)) => strip_import_notes(body),
+            ("translations", Value::Text(json)) => unbound(json).unwrap_or_default().into(),
+            (_, Value::Text(text)) => text.into(),
+            (_, other) => format!("{other:?}").into(),
+        };
+        for part in [field, key, &text] {
+            hash.update(part);
+            hash.update([0]);
+        }
     }
 
-    let mut content = AlertDraft {
-        body: draft
-            .body
-            .as_deref()
-            .map(|it| strip_import_notes(it).into_owned()),
-        effective: None,
-        onset: None,
-        expires: None,
-        source_modified: None,
-        ..draft.clone()
-    };
-    if is_message {
-        content.timeline.clear();
-    }
+    hex::encode(&hash.finalize()[..8])
+}
 
-    let json = serde_json::json!(content).to_string();
-    Some(hex::encode(&Sha256::digest(json)[..8]))
+/// Returns a translation without the fingerprint of its original, which covers the import notes.
+fn unbound(json: &str) -> Option<String> {
+    let (translation, _) = read_element::<Translation>(json)?;
+    Some(write_element(&Translation {
+        source: None,
+        ..translation
+    }))
 }
 
 impl Records {
@@ -115,7 +128,9 @@ impl Records {
 
         let is_urgent = summary.attention == AttentionLevel::Urgent;
         let mut tags = Vec::new();
-        if let Some(version) = version.filter(|_| is_urgent && !summary.status.is_terminal()) {
+        if let Some(version) =
+            version.filter(|_| (is_urgent || is_withheld) && !summary.status.is_terminal())
+        {
             let content = if is_withheld {
                 &version.content
             } else {

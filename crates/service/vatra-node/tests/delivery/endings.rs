@@ -35,7 +35,12 @@ async fn import_file(site: &Site, file: &str, to: Option<&str>, unlabelled_tlp: 
     import_as(site, file, Format::Misp, &defaults).await;
 }
 
-pub(crate) async fn import_as(site: &Site, file: &str, format: Format, defaults: &ImportDefaults) {
+pub(crate) async fn import_as(
+    site: &Site,
+    file: &str,
+    format: Format,
+    defaults: &ImportDefaults,
+) -> ImportReport {
     let mut report = ImportReport::default();
     let items = import(file.as_bytes(), format, defaults);
     let request = ImportRequest {
@@ -47,7 +52,7 @@ pub(crate) async fn import_as(site: &Site, file: &str, format: Format, defaults:
 
     let node = site.node();
     let imported = node.imports().import_file(&admin(), request).await;
-    imported.unwrap();
+    imported.unwrap()
 }
 
 #[test]

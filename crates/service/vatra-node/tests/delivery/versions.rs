@@ -218,11 +218,18 @@ fn readdressing_pages_nobody_at_home_but_the_sources_cancellation_does() {
 
 #[test]
 fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
+    let bilingual = |start, number, kind, instruction| {
+        let english = message(start, number, kind, instruction);
+        let info = &english[english.find("<info>").unwrap()..];
+        let info = info.replace("<info>", "<info><language>lt</language>");
+        english.replace("</alert>", &info.replace("Flood", "Potvynis"))
+    };
+
     let mut results = Vec::new();
     for erases_original in [false, true] {
         alone_in_paused_time(async {
             let start = WallMs(wall().0 - 1_200_000);
-            let site = Site::start(1, message(start, 0, "Alert", "Leave.")).await;
+            let site = Site::start(1, bilingual(start, 0, "Alert", "Leave.")).await;
             let settings = json!({"format": "cap", "unlabelled_tlp": "green"});
             site.configure(Some(&["LT"]), settings).await;
 
@@ -242,7 +249,7 @@ fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
             ];
             let mut counts = Vec::new();
             for (number, instruction) in (1..).zip(instructions) {
-                site.poll(message(start, number, "Update", instruction))
+                site.poll(bilingual(start, number, "Update", instruction))
                     .await;
                 counts.push(notices(&node).await.iter().filter(|it| it.urgent).count());
 
@@ -250,7 +257,7 @@ fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
                 assert!(edit(&node, copy, json!({"instruction": instruction})).await);
             }
 
-            site.poll(message(start, 9, "Cancel", "Return.")).await;
+            site.poll(bilingual(start, 9, "Cancel", "Return.")).await;
             counts.push(notices(&node).await.iter().filter(|it| it.urgent).count());
             results.push(counts);
         });

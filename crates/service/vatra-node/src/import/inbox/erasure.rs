@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{ServiceError, SubmissionState};
+use vatra_formats::identity::is_stix_indicator;
 use vatra_protocol::erasure::ErasureLedger;
 use vatra_protocol::pacing::Backoff;
 use vatra_runtime::clock::wall;
@@ -80,13 +81,21 @@ fn items_of(entry: &Entry) -> impl Iterator<Item = &String> {
     entry.submission.external_id.iter().chain(&entry.references)
 }
 
+/// Returns whether `entry` only revokes an indicator. It quotes nothing, and a readdressed copy may still need it.
+fn is_pending_revocation(entry: &Entry) -> bool {
+    let id = entry.submission.external_id.as_deref();
+    entry.is_pending() && !entry.has_indicators && id.is_some_and(is_stix_indicator)
+}
+
 /// Removes the titles and drafts of the `erased` items, and rejects those submissions that are pending.
 pub(super) fn erase(
     storage: &InboxStorage,
     federation: &str,
     erased: &BTreeSet<String>,
 ) -> Result<(), ServiceError> {
-    let is_erased = |entry: &Entry| items_of(entry).any(|item| erased.contains(item));
+    let is_erased = |entry: &Entry| {
+        !is_pending_revocation(entry) && items_of(entry).any(|item| erased.contains(item))
+    };
     let requests = storage.requests()?;
     let affected = Vec::from_iter(requests.values().flatten().filter(|entry| is_erased(entry)));
 

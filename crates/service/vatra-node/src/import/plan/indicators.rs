@@ -105,15 +105,22 @@ impl Planner<'_> {
             return;
         }
 
+        // Like a revocation, the end of an indicator reaches every readdressed copy.
+        if self.origins.contains_key(&alert.id)
+            && let Some(step) = shortening(alert, &updated)
+        {
+            let is_whole =
+                matches!(&step, Step::Amend { draft, .. } if draft.indicators == updated);
+            plan.steps.push(step);
+            if is_whole {
+                return;
+            }
+        }
+
         plan.doubts.push(Doubt {
             alert: alert.clone(),
             reason: INDICATOR_RESTRICTED,
         });
-
-        // Like a revocation, the end of an indicator reaches every readdressed copy.
-        if self.origins.contains_key(&alert.id) {
-            plan.steps.extend(shortening(alert, &updated));
-        }
     }
 }
 
@@ -154,9 +161,13 @@ pub(super) fn shortening(alert: &Arc<AlertView>, later: &[Indicator]) -> Option<
 
 /// Returns `old` with the earlier end or the ban on blocking of `new`, and nothing else of it, if `new` has either.
 fn shortened(old: &Indicator, new: &Indicator) -> Option<Indicator> {
+    // A source that corrects a value no longer stands by the old one.
+    let is_replaced = (&new.value, &new.pattern) != (&old.value, &old.pattern);
+    let is_banned = is_replaced || new.to_ids == Some(false);
+
     let shortened = Indicator {
         valid_until: old.valid_until.into_iter().chain(new.valid_until).min(),
-        to_ids: new.to_ids.filter(|to_ids| !to_ids).or(old.to_ids),
+        to_ids: if is_banned { Some(false) } else { old.to_ids },
         ..old.clone()
     };
 
