@@ -309,6 +309,10 @@ impl NodeCore {
         }
 
         if let Some(filter) = filter {
+            // An import ends the indicators of an orphan with an edit, which is no conflict with a person.
+            if filter.is_orphan {
+                changes.kept.remove("indicators");
+            }
             changes.kept.append(&mut filter.kept);
         }
         Ok((changes, parts))

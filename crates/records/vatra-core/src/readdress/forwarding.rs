@@ -43,7 +43,7 @@ pub(crate) struct CopyFilter {
     history: ImportHistory,
     may_disclose: bool,
     /// Whether the original was erased or pruned.
-    is_orphan: bool,
+    pub(crate) is_orphan: bool,
     options: UpsertOptions,
     /// The fields in which the copy does not take a new value of the source.
     pub(crate) kept: BTreeSet<String>,

@@ -159,6 +159,7 @@ impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
         let endings = self.endings_in_copies(id, &content);
+        let omission = self.omission_in_orphans(&content);
         let is_erased_version =
             self.erased.contains(id) && matches!(content, ItemContent::Alert(_));
         let mut plan = match self.plan_content(id, content) {
@@ -170,6 +171,7 @@ impl Planner<'_> {
             plan => plan?,
         };
 
+        plan.omission = omission.or(plan.omission);
         if is_erased_version {
             plan.revocations = self.as_revocations(&endings);
         }

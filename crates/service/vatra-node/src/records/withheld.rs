@@ -28,8 +28,15 @@ const NOTHING: &str = "nothing";
 pub(super) struct SourceVersion {
     /// The imported alert. A write that reports another ID has reached a copy.
     original: RecordId,
-    /// See [`content_hash`].
-    content: String,
+    content: ContentHashes,
+}
+
+/// The hashes of a version, without the times and whatever else changes when a source repeats itself.
+///
+/// The indicators have their own, because their endings reach the copy while other changes stay withheld.
+struct ContentHashes {
+    indicators: [u8; 32],
+    others: [u8; 32],
 }
 
 impl SourceVersion {
@@ -49,36 +56,53 @@ impl SourceVersion {
         let ops = parts.iter().chain([&**create]).flat_map(|it| &it.ops);
         is_complete.then(|| SourceVersion {
             original: op.record(member),
-            content: content_hash(ops, options.has_message_timeline),
+            content: ContentHashes::of(ops, options.has_message_timeline),
         })
     }
 }
 
-/// Returns a hash of the `ops` of a version, without the times and whatever else changes when a source repeats itself.
-fn content_hash<'a>(ops: impl Iterator<Item = &'a Op>, is_message: bool) -> String {
-    let mut hash = Sha256::new();
-    for op in ops {
-        let (field, key, value) = match op {
-            Op::Set { field, value } => (field.as_str(), "", value),
-            Op::Add { set, key, value } => (set.as_str(), key.as_str(), value),
-            Op::Remove { .. } | Op::Unknown { .. } => continue,
-        };
+impl ContentHashes {
+    fn of<'a>(ops: impl Iterator<Item = &'a Op>, is_message: bool) -> ContentHashes {
+        let (mut indicators, mut others) = (Sha256::new(), Sha256::new());
+        for op in ops {
+            let (field, key, value) = match op {
+                Op::Set { field, value } => (field.as_str(), "", value),
+                Op::Add { set, key, value } => (set.as_str(), key.as_str(), value),
+                Op::Remove { .. } | Op::Unknown { .. } => continue,
+            };
 
-        let text = match (field, value) {
-            ("effective" | "onset" | "expires" | SOURCE_STATES, _) => continue,
-            ("timeline", _) if is_message => continue,
-            ("body", Value::Text(body)) => strip_import_notes(body),
-            ("translations", Value::Text(json)) => unbound(json).unwrap_or_default().into(),
-            (_, Value::Text(text)) => text.into(),
-            (_, other) => format!("{other:?}").into(),
-        };
-        for part in [field, key, &text] {
-            hash.update(part);
-            hash.update([0]);
+            let text = match (field, value) {
+                ("effective" | "onset" | "expires" | SOURCE_STATES, _) => continue,
+                ("timeline", _) if is_message => continue,
+                ("body", Value::Text(body)) => strip_import_notes(body),
+                ("translations", Value::Text(json)) => unbound(json).unwrap_or_default().into(),
+                (_, Value::Text(text)) => text.into(),
+                (_, other) => format!("{other:?}").into(),
+            };
+            let hash = match field {
+                "indicators" | "parts" => &mut indicators,
+                _ => &mut others,
+            };
+            for part in [field, key, &text] {
+                hash.update(part);
+                hash.update([0]);
+            }
+        }
+
+        ContentHashes {
+            indicators: indicators.finalize(),
+            others: others.finalize(),
         }
     }
 
-    hex::encode(&hash.finalize()[..8])
+    /// Returns the hash that a notice has if the copy has not taken the fields `kept`.
+    fn of_withheld(&self, kept: &[String]) -> String {
+        let mut hash = Sha256::new_with_prefix(self.others);
+        if kept.iter().any(|field| field == "indicators") {
+            hash.update(self.indicators);
+        }
+        hex::encode(&hash.finalize()[..8])
+    }
 }
 
 /// Returns a translation without the fingerprint of its original, which covers the import notes.
@@ -132,9 +156,9 @@ impl Records {
             version.filter(|_| (is_urgent || is_withheld) && !summary.status.is_terminal())
         {
             let content = if is_withheld {
-                &version.content
+                version.content.of_withheld(&written.kept)
             } else {
-                NOTHING
+                NOTHING.to_owned()
             };
             if content == self.last_reported_content(id).await? {
                 return Ok(None);

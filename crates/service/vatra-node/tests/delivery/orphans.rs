@@ -195,6 +195,49 @@ fn polled_report_ends_indicators_of_a_wider_copy_without_a_notice() {
 }
 
 #[test]
+fn ending_does_not_repeat_the_notice_about_another_change() {
+    for fate in [Original::Stored, Original::Erased] {
+        alone_in_paused_time(async {
+            let mut indicators = Vec::from_iter((0..3).map(indicator));
+            let report = bundle(&with_report(indicators.clone(), FIRST));
+            let mut site = Site::start(1, report).await;
+            site.configure(Some(&["LT"]), stix_settings(false)).await;
+            let copy = widen(&mut site, fate).await;
+            let urgent = json!({"severity": "extreme", "urgency": "immediate"});
+            assert!(edit(&site.node(), copy, urgent).await);
+
+            for number in 0..2 {
+                indicators[number] = changed(number, "revoked", json!(true));
+                let report = bundle(&with_report(indicators.clone(), LATER));
+                site.poll(report.replace("Campaign", "Renamed")).await;
+            }
+
+            let texts = notices(&site.node()).await.into_iter();
+            let texts = Vec::from_iter(texts.filter_map(|it| it.text));
+            let is_about_title = |text: &str| text.contains("has changed its title.");
+            assert!(
+                matches!(&texts[..], [text] if is_about_title(text)),
+                "{fate:?} {texts:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn import_names_an_orphan_that_does_not_get_a_corrected_value() {
+    alone_in_paused_time(async {
+        let mut site = Site::start(1, String::new()).await;
+        import(&site, &with_report(vec![indicator(0)], FIRST)).await;
+        let copy = widen(&mut site, Original::Erased).await;
+
+        let pattern = json!("[domain-name:value = 'other.example']");
+        let report = import(&site, &[changed(0, "pattern", pattern)]).await;
+        let problems = json!(report.problems).to_string();
+        assert!(problems.contains(&copy.to_string()), "{problems}");
+    });
+}
+
+#[test]
 fn endings_wait_for_their_review_although_the_original_was_erased() {
     alone_in_paused_time(async {
         let mut indicators = Vec::from_iter((0..4).map(indicator));

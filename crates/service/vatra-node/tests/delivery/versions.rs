@@ -218,11 +218,17 @@ fn readdressing_pages_nobody_at_home_but_the_sources_cancellation_does() {
 
 #[test]
 fn desk_is_woken_once_for_each_change_that_a_copy_does_not_get() {
-    let bilingual = |start, number, kind, instruction| {
+    // The source alternates the order of its languages.
+    let bilingual = |start, number: u64, kind, instruction| {
         let english = message(start, number, kind, instruction);
-        let info = &english[english.find("<info>").unwrap()..];
-        let info = info.replace("<info>", "<info><language>lt</language>");
-        english.replace("</alert>", &info.replace("Flood", "Potvynis"))
+        let (head, info) = english.split_at(english.find("<info>").unwrap());
+        let info = info.replace("</alert>", "");
+        let info = info.replace("<area>", "<contact>Desk</contact><area>");
+        let other = info.replace("<info>", "<info><language>lt</language>");
+
+        let mut infos = [info, other.replace("Flood", "Potvynis")];
+        infos.rotate_left(number as usize % 2);
+        format!("{head}{}</alert>", infos.concat())
     };
 
     let mut results = Vec::new();

@@ -12,18 +12,13 @@ use vatra_schema::alert_elements::Indicator;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::view::AlertView;
 
-use super::indicators::{later_indicators, revocation, shortening};
+use super::indicators::{are_only_shortened, later_indicators, revocation, shortening};
 use super::{ABSENT, Planner, Step};
 
 impl Planner<'_> {
     /// Returns the steps by which the item `id` revokes or shortens indicators in such copies.
     pub(super) fn endings_in_copies(&self, id: &str, content: &ItemContent) -> Vec<Step> {
-        // A copy names its source only once that has written to it.
-        let orphans = self
-            .orphans
-            .iter()
-            .filter(|it| it.source_states.is_empty() || self.check_source(it).is_ok());
-
+        let orphans = self.own_orphans();
         match content {
             ItemContent::Alert(draft) => {
                 let wider = self
@@ -40,6 +35,26 @@ impl Planner<'_> {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Names the orphans of other items that do not get all of the later indicators in `content`, if there are any.
+    pub(super) fn omission_in_orphans(&self, content: &ItemContent) -> Option<String> {
+        let ItemContent::Alert(draft) = content else {
+            return None;
+        };
+
+        // The item's own orphan is among the origins, and gets a notice for the desk instead.
+        let outdated = self.own_orphans().filter(|orphan| {
+            !self.origins.contains_key(&orphan.id)
+                && !are_only_shortened(orphan, &later_indicators(draft, orphan))
+        });
+        let ids = Vec::from_iter(outdated.map(|orphan| orphan.id.to_string()));
+        (!ids.is_empty()).then(|| {
+            format!(
+                "a changed indicator does not reach the readdressed alert {}, whose original is gone; update it by hand",
+                ids.join(", ")
+            )
+        })
     }
 
     /// Returns a revocation of each indicator that `endings` keep from being blocked now.
@@ -65,6 +80,12 @@ impl Planner<'_> {
             restricted_values: BTreeMap::new(),
         });
         revocations.collect()
+    }
+
+    /// Returns the orphans that this import may change. A copy names its source only once that has written to it.
+    fn own_orphans(&self) -> impl Iterator<Item = &Arc<AlertView>> {
+        let orphans = self.orphans.iter();
+        orphans.filter(|it| it.source_states.is_empty() || self.check_source(it).is_ok())
     }
 
     /// Returns whether `alert` is an active copy of the item `id` that has its original, and may not have `draft`.

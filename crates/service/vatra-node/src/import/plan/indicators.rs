@@ -106,13 +106,9 @@ impl Planner<'_> {
         }
 
         // Like a revocation, the end of an indicator reaches every readdressed copy.
-        if self.origins.contains_key(&alert.id)
-            && let Some(step) = shortening(alert, &updated)
-        {
-            let is_whole =
-                matches!(&step, Step::Amend { draft, .. } if draft.indicators == updated);
-            plan.steps.push(step);
-            if is_whole {
+        if self.origins.contains_key(&alert.id) {
+            plan.steps.extend(shortening(alert, &updated));
+            if are_only_shortened(alert, &updated) {
                 return;
             }
         }
@@ -157,6 +153,20 @@ pub(super) fn shortening(alert: &Arc<AlertView>, later: &[Indicator]) -> Option<
     let shortened = |new: &Indicator| shortened(stored.get(new.iid.as_str())?, new);
     let ended = Vec::from_iter(later.iter().filter_map(shortened));
     (!ended.is_empty()).then(|| replacement(alert, ended))
+}
+
+/// Returns whether the [`shortening`] leaves out nothing of the `later` versions of the indicators of `alert`.
+pub(super) fn are_only_shortened(alert: &AlertView, later: &[Indicator]) -> bool {
+    let stored = by_id(alert);
+    later.iter().all(|new| {
+        stored.get(new.iid.as_str()).is_none_or(|&old| {
+            let taken = Indicator {
+                modified: new.modified,
+                ..shortened(old, new).unwrap_or_else(|| old.clone())
+            };
+            taken == *new
+        })
+    })
 }
 
 /// Returns `old` with the earlier end or the ban on blocking of `new`, and nothing else of it, if `new` has either.

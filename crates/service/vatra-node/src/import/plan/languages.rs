@@ -9,8 +9,13 @@ use vatra_schema::alert_elements::Translation;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::view::{AlertView, IMPORT_NOTES_HEADING};
 
+/// How the paragraphs start that follow the description of the first language. They are not translated.
+const APPENDICES: [&str; 2] = ["Intended for: ", "Contact: "];
+
 /// Gives `draft` the language of `alert`, if it only translates the text that `alert` has.
-pub(super) fn keep_language(draft: &mut AlertDraft, alert: &AlertView) {
+///
+/// A readdressed copy may lack the source's latest text, so it keeps its language for any text.
+pub(super) fn keep_language(draft: &mut AlertDraft, alert: &AlertView, is_copy: bool) {
     let (Some(lang), Some(first_lang)) = (&alert.lang, draft.lang.clone()) else {
         return;
     };
@@ -18,7 +23,7 @@ pub(super) fn keep_language(draft: &mut AlertDraft, alert: &AlertView) {
     let Some(same) = draft
         .translations
         .get(lang)
-        .filter(|it| has_text(alert, &body, it))
+        .filter(|it| is_copy || has_text(alert, &body, it))
         .cloned()
     else {
         return;
@@ -42,7 +47,13 @@ pub(super) fn keep_language(draft: &mut AlertDraft, alert: &AlertView) {
         .rfind(IMPORT_NOTES_HEADING)
         .unwrap_or(first_body.len());
     let (first_body, notes) = first_body.split_at(notes_at);
-    draft.body = non_empty(&format!("{body}\n\n{notes}"));
+    let (first_body, appendix) = first_body.split_at(appendix_start(first_body));
+    let body = if has_text(alert, &body, &same) {
+        body.to_string()
+    } else {
+        format!("{}\n\n{appendix}", same.body.unwrap_or_default())
+    };
+    draft.body = non_empty(&format!("{}\n\n{notes}", body.trim()));
 
     let first = Translation {
         title: std::mem::replace(&mut draft.title, same.title),
@@ -70,14 +81,18 @@ pub(super) fn keep_language(draft: &mut AlertDraft, alert: &AlertView) {
 /// Returns whether `translation` is the text of `alert`. Its `body` can have further paragraphs, which are not translated.
 fn has_text(alert: &AlertView, body: &str, translation: &Translation) -> bool {
     let rest = body.strip_prefix(translation.body.as_deref().unwrap_or_default());
-    let is_appendix = |rest: &str| {
-        let rest = rest.trim_start();
-        rest.is_empty() || rest.starts_with("Intended for: ") || rest.starts_with("Contact: ")
-    };
 
     translation.title == alert.title
         && translation.instruction == alert.instruction
-        && rest.is_some_and(is_appendix)
+        && rest.is_some_and(|rest| appendix_start(rest.trim_start()) == 0)
+}
+
+/// Returns the offset of the [`APPENDICES`] in `body`, or its length if it has none.
+fn appendix_start(body: &str) -> usize {
+    let paragraphs = body.split_inclusive("\n\n");
+    let description =
+        paragraphs.take_while(|text| !APPENDICES.iter().any(|it| text.starts_with(it)));
+    description.map(str::len).sum()
 }
 
 fn non_empty(text: &str) -> Option<String> {

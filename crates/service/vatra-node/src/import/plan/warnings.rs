@@ -164,7 +164,7 @@ impl Planner<'_> {
         // This comes first, because the relatives are compared by the names of their event and their areas.
         let mut draft = draft.clone();
         for alert in self.own_holders() {
-            keep_language(&mut draft, alert);
+            keep_language(&mut draft, alert, self.origins.contains_key(&alert.id));
         }
 
         let mut relatives = Vec::new();
