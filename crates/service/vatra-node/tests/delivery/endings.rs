@@ -14,7 +14,7 @@ use crate::polled::{Site, alerts, id_of, single};
 use crate::sources::alone_in_paused_time;
 use crate::versions::{message, put};
 
-pub(crate) fn codes(codes: &[&str]) -> Vec<MemberCode> {
+fn codes(codes: &[&str]) -> Vec<MemberCode> {
     codes.iter().map(|code| code.parse().unwrap()).collect()
 }
 
@@ -22,6 +22,17 @@ async fn set_group(site: &Site, members: &[&str]) {
     let members = Audience::try_from(codes(members)).unwrap();
     let federation = &site.federation;
     let amended = federation.amend_charter(|it| it.set_group("baltic", Some(members)).unwrap());
+    amended.await;
+}
+
+/// Gives the charter a retention period of one hour.
+pub(crate) async fn set_retention(site: &Site) {
+    let retention = Retention {
+        seconds: 3_600,
+        waived: codes(&["EE", "PL"]),
+    };
+    let federation = &site.federation;
+    let amended = federation.amend_charter(|it| it.set_retention(Some(retention)).unwrap());
     amended.await;
 }
 
@@ -96,13 +107,7 @@ fn expired_item_does_not_return_after_it_was_pruned() {
                 false => (single(0, "tlp:green", &["hospital"]), "misp"),
             };
             let mut site = Site::start(1, body).await;
-            let retention = Retention {
-                seconds: 3_600,
-                waived: codes(&["EE", "PL"]),
-            };
-            let federation = &site.federation;
-            let amended = federation.amend_charter(|it| it.set_retention(Some(retention)).unwrap());
-            amended.await;
+            set_retention(&site).await;
 
             site.configure(None, json!({"format": format})).await;
             let id = id_of(&site.current().await);

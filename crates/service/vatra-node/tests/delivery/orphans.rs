@@ -5,12 +5,11 @@ use vatra_api_types::{ImportReport, SubmissionId, SubmissionState};
 use vatra_formats::{Format, ImportDefaults};
 use vatra_node::read::IndicatorsQuery;
 use vatra_protocol::RecordId;
-use vatra_protocol::charter::Retention;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
 
 use crate::advance;
-use crate::endings::{codes, import_as};
+use crate::endings::{import_as, set_retention};
 use crate::federation::{admin, edit};
 use crate::polled::{Site, id_of, notices, single, values_of};
 use crate::sources::alone_in_paused_time;
@@ -85,13 +84,7 @@ async fn widen(site: &mut Site, fate: Original) -> RecordId {
             erased.await.unwrap();
         }
         Original::Pruned => {
-            let retention = Retention {
-                seconds: 3_600,
-                waived: codes(&["EE", "PL"]),
-            };
-            let federation = &site.federation;
-            let amended = federation.amend_charter(|it| it.set_retention(Some(retention)).unwrap());
-            amended.await;
+            set_retention(site).await;
             site.outlast_retention(original).await;
         }
     }
